@@ -33,8 +33,9 @@ What differs from Redis on purpose:
 - A key has at most 65,535 bytes; commands that name a longer one fail, those that read as well.
 - A request that comes too slowly is answered with an error before its connection closes.
 - On several nodes `--resp` takes keys of all of them in one command or transaction, which then is not done at one instant. `RENAME`, `COPY`,
-  `MSETNX` and `WATCH` need theirs on one node. `TRYAGAIN`: nothing was done, as for a fraction of a second after a node died;
-  `INDOUBT`: a write was executed and its acknowledgement did not come.
+  `MSETNX` and `WATCH` then run in rounds and can end done in part: [what is promised, and what is refused](guide/cluster.md#keys-of-several-nodes).
+  `TRYAGAIN`: nothing was done, as for a fraction of a second after a node died;
+  `INDOUBT`: a write was executed and its acknowledgement did not come, or only some parts of a command were done.
 - The cluster view (`--resp-cluster`) is the Redis Cluster protocol with one database: `MOVED`, `CROSSSLOT`, `CLUSTER SLOTS`, `SHARDS` and `NODES`. Copies are
   not shown and never read; `ASK` is never sent; slots are moved by the cluster itself, so that `CLUSTER` has nothing that changes them.
   `CLUSTERDOWN`: nothing was done, since nobody has the slot, or most of the nodes that decide are gone for more than ten seconds.

@@ -27,7 +27,7 @@ use ringhold_wire::resp::Protocol;
 use crate::forward::Outcome;
 use crate::output::{Insert, Output};
 use parts::DESERTED;
-pub(crate) use parts::{Part, Parts, Route};
+pub(crate) use parts::{Part, Parts, Route, Running};
 
 /// The most replies that wait on one connection.
 const REPLIES_MAX: usize = 4096;
@@ -269,9 +269,9 @@ impl Backlog {
         self.has_asked() && self.others().any(|parts| parts.are_ahead(slots))
     }
 
-    /// Whether a request is with several members: what follows it waits.
+    /// Whether a request is with several members, or goes on in rounds: what follows it waits.
     pub(crate) fn is_spread(&self) -> bool {
-        self.has_asked() && self.others().any(|parts| parts.are_several())
+        self.has_asked() && self.others().any(|parts| parts.are_several() || parts.are_round())
     }
 
     /// Makes room for so many replies more, and so many bytes of them.
@@ -456,6 +456,20 @@ impl Backlog {
             };
             reply.fault = Some(if is_write { Fault::InDoubt } else { Fault::NotServed });
         }
+    }
+
+    /// Takes out the round of a procedure, if there is one and it is over. To be called before [`Backlog::leave`].
+    #[inline]
+    pub(crate) fn take_round(&mut self) -> Option<Box<Parts>> {
+        if !self.has_asked() {
+            return None;
+        }
+        let is_round = |reply: &Reply| reply.waiting.waits.others().is_some_and(Parts::are_round);
+        let reply = self.replies.pop_back_if(|reply| is_round(reply) && reply.is_over())?;
+        self.count -= 1;
+        self.asked -= 1;
+        self.frames_len -= reply.held_len;
+        if let Waits::Others(parts) = reply.waiting.waits { Some(parts) } else { None }
     }
 
     /// When to look at it again, whatever comes.

@@ -22,6 +22,7 @@ mod object;
 mod options;
 mod ranges;
 mod room;
+mod rounds;
 mod server;
 mod strings;
 mod transactions;
@@ -53,9 +54,12 @@ use crate::shard_cell::Key;
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
+pub(crate) use keys::copy_options;
 pub use load::{load_report, load_text};
 pub use room::PutOff;
+pub(crate) use rounds::is_internal;
 pub(crate) use strings::{answer_get, set_plain};
+pub(crate) use transactions::detach_watched;
 pub use transactions::forget_watched;
 
 /// The most bytes of a client's words that an error repeats, as in Redis.
@@ -206,6 +210,9 @@ fn admit<C: Cells>(id: Option<CommandId>, call: &Call<'_, '_, C>) -> Result<Comm
         let sub = sub.ok_or_else(|| unknown_subcommand(command, call.args.get(1)))?;
         if !sub.takes(call.args.len()) {
             return Err(Failure::arity(sub));
+        }
+        if is_internal(id, call.args) && call.session.record.id != 0 {
+            return Err(Failure::INTERNAL);
         }
         check_keys(sub, call.args)?;
     }
@@ -431,17 +438,6 @@ impl<'a, 'c, C: Cells> Call<'a, 'c, C> {
         number::parse_i64(self.args.get(idx)).ok_or(Failure::NOT_INTEGER)
     }
 
-    /// Argument `idx` as the number of a database.
-    fn database(&self, idx: usize) -> Result<NamespaceId, Failure> {
-        let number = i32::try_from(self.integer(idx)?).map_err(|_| {
-            Failure::text(
-                "ERR value is out of range, value must between -2147483648 and 2147483647",
-            )
-        })?;
-        let database = u16::try_from(number).ok().filter(|number| *number < DATABASES);
-        database.map(NamespaceId).ok_or(Failure::text("ERR DB index is out of range"))
-    }
-
     /// Does `work` while the shards `idxs` are held, so that others see all of it or nothing.
     fn holding<R>(
         &mut self,
@@ -474,6 +470,16 @@ impl<'a, 'c, C: Cells> Call<'a, 'c, C> {
     }
 }
 
+/// An argument as the number of a database.
+fn database(word: &[u8]) -> Result<NamespaceId, Failure> {
+    let number = number::parse_i64(word).ok_or(Failure::NOT_INTEGER)?;
+    let number = i32::try_from(number).map_err(|_| {
+        Failure::text("ERR value is out of range, value must between -2147483648 and 2147483647")
+    })?;
+    let database = u16::try_from(number).ok().filter(|number| *number < DATABASES);
+    database.map(NamespaceId).ok_or(Failure::text("ERR DB index is out of range"))
+}
+
 /// The longest time to live, in milliseconds: deadlines are stored in 40 bits.
 pub const TTL_MAX_MILLIS: u64 = 10 * 366 * 24 * 60 * 60 * 1000;
 
@@ -497,6 +503,11 @@ impl Failure {
         Self::text("OOM command not allowed when used memory > 'maxmemory'.");
     /// No room now, but soon.
     pub const TRY_AGAIN: Self = Self::text("TRYAGAIN there is no room at the moment, try again");
+
+    /// A connection would watch more keys than it may.
+    pub(crate) const TOO_MANY_WATCHED: Self = Self::text("ERR too many watched keys (16384)");
+    /// A client sent what only another member may.
+    const INTERNAL: Self = Self::text("ERR only the nodes of a cluster send this command");
 
     /// The client would hold more than there is room for; not seen by it, since its command is put off.
     const NO_ROOM: Self = Self::text("TRYAGAIN no room for the answer");

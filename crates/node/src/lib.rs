@@ -33,6 +33,7 @@ pub mod namespaces;
 pub mod number;
 pub mod output;
 pub mod peers;
+mod procedure;
 pub mod secret;
 pub mod session;
 pub mod shard_cell;

@@ -38,7 +38,7 @@ pub(crate) enum Merge {
 const LIMITS: Limits = Limits { bulk_len_max: usize::MAX / 2, elements_max: usize::MAX / 4 };
 
 /// The replies that `bytes` are.
-fn replies(bytes: &[u8]) -> Vec<&[u8]> {
+pub(crate) fn replies(bytes: &[u8]) -> Vec<&[u8]> {
     let (mut rest, mut found) = (bytes, Vec::new());
     let mut decoder = Decoder::new(LIMITS);
     while let Ok(Some(reply)) = decoder.decode(rest) {
@@ -49,12 +49,12 @@ fn replies(bytes: &[u8]) -> Vec<&[u8]> {
 }
 
 /// The first item of a reply.
-fn head(reply: &[u8]) -> Option<Item<'_>> {
+pub(crate) fn head(reply: &[u8]) -> Option<Item<'_>> {
     Decoder::new(LIMITS).decode(reply).ok().flatten().map(|reply| reply.head)
 }
 
 /// The elements of a list.
-fn elements(reply: &[u8]) -> Vec<&[u8]> {
+pub(crate) fn elements(reply: &[u8]) -> Vec<&[u8]> {
     let end = reply.iter().position(|&byte| byte == b'\n').map_or(reply.len(), |at| at + 1);
     replies(&reply[end..])
 }

@@ -7,6 +7,7 @@
 
 mod changes;
 mod copies;
+mod watches;
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -564,29 +565,6 @@ impl ShardCell {
         self.log.leases.has(namespace)
     }
 
-    /// Begins to watch `key`: the stamp to ask [`ShardCell::is_changed`] with.
-    pub fn watch(&mut self, key: Key<'_>, now: Now) -> u64 {
-        let is_present = matches!(self.peek(key, now), Lookup::Hit(_));
-        self.log.watches.add(key.namespace, key.at, is_present)
-    }
-
-    /// Ends watching a key.
-    pub fn unwatch(&mut self, namespace: NamespaceId, at: KeyHash) {
-        self.log.watches.remove(namespace, at);
-    }
-
-    /// Whether a watched key was changed since it had `stamp`; that its time is over counts, once it was reaped.
-    #[must_use]
-    pub fn is_changed(&self, namespace: NamespaceId, at: KeyHash, stamp: u64) -> bool {
-        self.log.watches.is_changed(namespace, at, stamp)
-    }
-
-    /// How many keys of this shard are watched.
-    #[must_use]
-    pub fn watched(&self) -> usize {
-        self.log.watches.len()
-    }
-
     /// Removes `key` if its time is over, so that "expired" is an operation in the slot's order before anybody is
     /// told of it.
     pub fn reap(&mut self, key: Key<'_>, now: Now) {
@@ -611,6 +589,7 @@ impl ShardCell {
     pub fn tick(&mut self, now: Now, items_max: u64) -> Tick {
         self.log.begin(now);
         self.log.leases.tick(now);
+        self.log.watches.tick(now.instant);
         self.log.marks.take_if(|marks| marks.is_over(now.instant));
         self.shard.tick(now.unix(), &mut self.log, items_max)
     }

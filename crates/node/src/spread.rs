@@ -82,6 +82,12 @@ pub(crate) fn scope(id: CommandId, args: Args<'_>, seed: HashSeed) -> Scope {
     }
 }
 
+/// Whether a command may change what is stored, given its words.
+pub(crate) fn is_write(id: CommandId, args: Args<'_>) -> bool {
+    let command = id.command();
+    command.subcommand(args.get(1)).unwrap_or(command).is_write()
+}
+
 /// What the commands of a transaction touch together.
 pub(crate) fn scope_of_queue(
     queue: &Queue,
@@ -110,7 +116,7 @@ pub(crate) type Among<'a> = (HashSeed, &'a [Member]);
 ///
 /// # Errors
 ///
-/// [`Failure`]: it can be done on one node only.
+/// [`Failure`]: its parts would depend on one another ([`crate::procedure`]).
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are on keys")]
 pub(crate) fn split(
     id: CommandId,
@@ -154,8 +160,8 @@ fn split_by_keys(
         }
         other => {
             return Err(Failure::owned(format!(
-                "ERR the keys of '{}' are on several nodes: give them one slot with a hash tag, as in {{user1}}:a and \
-                 {{user1}}:b",
+                "ERR in a transaction on several nodes the keys of '{}' need one slot: give them a hash tag, as in \
+                 {{user1}}:a and {{user1}}:b",
                 other.command().name
             )));
         }
@@ -216,7 +222,8 @@ pub(crate) fn whole(args: Args<'_>) -> Vec<u8> {
     words_of(&words)
 }
 
-fn words_of(words: &[&[u8]]) -> Vec<u8> {
+/// The command that has these words.
+pub(crate) fn words_of(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     command(&mut bytes, words);
     bytes
@@ -273,6 +280,6 @@ mod tests {
             ["*3\r\n$4\r\nMGET\r\n$1\r\na\r\n$4\r\n{a}2\r\n", "*2\r\n$4\r\nMGET\r\n$1\r\nb\r\n"]
         );
         let refused = with_args(&["RENAME", "a", "b"], |id, args| split(id, args, (seed(), &[])));
-        assert!(refused.is_err(), "a key is moved on one node only");
+        assert!(refused.is_err(), "its parts depend on one another");
     }
 }

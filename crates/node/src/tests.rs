@@ -1,6 +1,7 @@
 //! Facts about turns, without sockets and locks.
 
 mod commands;
+mod procedures;
 mod versions;
 
 use std::cell::{Ref, RefCell, RefMut};

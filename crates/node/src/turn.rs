@@ -15,6 +15,7 @@ mod decode;
 mod execute;
 mod measure;
 mod room;
+mod rounds;
 mod routed;
 mod walk;
 

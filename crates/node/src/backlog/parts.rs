@@ -22,6 +22,7 @@ use super::{Fault, HOLD, RETRY_EVERY, Words};
 use crate::forward::{Outcome, set_map, set_ticket, ticket_after, ticket_of};
 use crate::merge::{Merge, merge};
 use crate::output::Output;
+use crate::procedure::Procedure;
 
 /// A request that is with a member whose slot was taken over is given up after this: that it was not even sent would have been
 /// told by then.
@@ -146,8 +147,18 @@ fn is_primary(view: &View, member: Member) -> bool {
     view.map.configs().any(|(config, _)| config.primary == Some(member))
 }
 
+/// A procedure that waits for the answers of a round.
+#[derive(Debug)]
+pub(crate) struct Running {
+    pub(crate) procedure: Procedure,
+    /// The number of its client's connection.
+    pub(crate) connection: usize,
+    /// Whether the client wants no reply.
+    pub(crate) is_silent: bool,
+}
+
 /// The parts of a request, and what makes one reply of their answers.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub(crate) struct Parts {
     parts: Vec<Part>,
     merge: Merge,
@@ -155,12 +166,40 @@ pub(crate) struct Parts {
     by: MapIdx,
     /// The most parts that there can be: each has a ticket, and all tickets are given at once.
     tickets: usize,
+    /// Who takes the answers instead of the client, if the parts are a round.
+    running: Option<Box<Running>>,
 }
 
 impl Parts {
     pub(crate) fn new(parts: Vec<Part>, merge: Merge) -> Self {
         let tickets = parts.len() + newcomers_max(&parts, &merge);
-        Self { parts, merge, by: MapIdx(0), tickets }
+        Self { parts, merge, by: MapIdx(0), tickets, running: None }
+    }
+
+    /// A round of a procedure.
+    pub(crate) fn of_round(parts: Vec<Part>, running: Box<Running>) -> Self {
+        Self { running: Some(running), ..Self::new(parts, Merge::One) }
+    }
+
+    /// Whether they are a round of a procedure.
+    pub(super) fn are_round(&self) -> bool {
+        self.running.is_some()
+    }
+
+    /// The procedure of a round, and each part's answer or the error that says why it has none.
+    pub(crate) fn into_answers(self, words: &impl Words) -> Option<(Box<Running>, Vec<Vec<u8>>)> {
+        let answer = |part: Part| {
+            let fault = match part.state {
+                State::Answered(bytes) => return bytes,
+                State::Failed(fault) => fault,
+                State::Sent(..) if part.is_write => Fault::InDoubt,
+                State::Sent(..) | State::Unsent(..) => Fault::NotServed,
+            };
+            let mut out = Output::default();
+            words.fault(fault, false, &mut out);
+            out.bytes
+        };
+        Some((self.running?, self.parts.into_iter().map(answer).collect()))
     }
 
     /// Gives each part its ticket: `first` and those after it, as many as [`Parts::tickets`].
@@ -187,9 +226,10 @@ impl Parts {
         self.parts.len() > 1
     }
 
-    /// The bytes that are kept to be sent again.
+    /// The bytes that are kept to be sent again, or for later rounds.
     pub(super) fn held_len(&self) -> usize {
-        self.parts.iter().map(|part| part.frame.len()).sum()
+        let later = self.running.as_ref().map_or(0, |running| running.procedure.held_len());
+        later + self.parts.iter().map(|part| part.frame.len()).sum::<usize>()
     }
 
     /// Whether they may change something.

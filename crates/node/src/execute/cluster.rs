@@ -18,7 +18,7 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 use sha2::{Digest, Sha256};
 
-use super::{Call, Done, Failure, command, load};
+use super::{Call, Done, Failure, command, load, rounds};
 use crate::cells::Cells;
 
 const NOT_HERE: Failure = Failure::text("ERR This instance has cluster support disabled");
@@ -26,6 +26,9 @@ const UNKNOWN_NODE: &str = "ERR Unknown node ";
 
 /// `CLUSTER subcommand`
 pub(super) fn cluster<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    if rounds::is_internal(CommandId::Cluster, call.args) {
+        return rounds::run(call);
+    }
     if call.args.is(1, "slot-load") {
         return load::slot_load(call);
     }

@@ -55,7 +55,7 @@ pub(super) fn select<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     if call.session.is_cluster_view && call.integer(1)? != 0 {
         return Err(Failure::text("ERR SELECT is not allowed in cluster mode"));
     }
-    call.session.namespace = call.database(1)?;
+    call.session.namespace = super::database(call.args.get(1))?;
     call.reply().ok();
     Ok(())
 }

@@ -6,10 +6,12 @@ use std::sync::Arc;
 use ringhold_store::entry::{Decision, Lookup, Outcome, Put, UpdateError, Value, ValueRef};
 use ringhold_store::large::{Coming, Large, LargeWriter};
 use ringhold_types::entry::Deadlines;
+use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
 use super::{Call, Done, Failure};
+use crate::args::Args;
 use crate::cells::{Cells, with_room};
 use crate::content_types::OwnContentType;
 use crate::shard_cell::{Key, ShardCell};
@@ -96,19 +98,7 @@ pub(super) fn renamenx<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 
 /// `COPY source destination [DB database] [REPLACE]`
 pub(super) fn copy<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
-    let (mut database, mut may_replace) = (call.session.namespace, false);
-    let mut idx = 3;
-    while idx < call.args.len() {
-        if call.args.is(idx, "replace") {
-            may_replace = true;
-        } else if call.args.is(idx, "db") && idx + 1 < call.args.len() {
-            idx += 1;
-            database = call.database(idx)?;
-        } else {
-            return Err(Failure::SYNTAX);
-        }
-        idx += 1;
-    }
+    let (database, may_replace) = copy_options(call.args, call.session.namespace)?;
     let target = Key { namespace: database, ..call.key(2) };
     if call.key(1).bytes == target.bytes && call.session.namespace == database {
         return Err(Failure::text("ERR source and destination objects are the same"));
@@ -119,6 +109,27 @@ pub(super) fn copy<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     )?;
     call.reply().integer(i64::from(is_copied));
     Ok(())
+}
+
+/// The database that a `COPY` in `namespace` writes to, and whether it may replace an entry.
+pub(crate) fn copy_options(
+    args: Args<'_>,
+    namespace: NamespaceId,
+) -> Result<(NamespaceId, bool), Failure> {
+    let (mut database, mut may_replace) = (namespace, false);
+    let mut idx = 3;
+    while idx < args.len() {
+        if args.is(idx, "replace") {
+            may_replace = true;
+        } else if args.is(idx, "db") && idx + 1 < args.len() {
+            idx += 1;
+            database = super::database(args.get(idx))?;
+        } else {
+            return Err(Failure::SYNTAX);
+        }
+        idx += 1;
+    }
+    Ok((database, may_replace))
 }
 
 /// Writes the entry of argument 1 to `target`, whose entry is replaced if `may_replace`; whether it did.

@@ -2,19 +2,15 @@
 //! key was changed.
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
+use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{Call, Done, Failure, REPLY_LEN_MAX, run};
+use super::{Call, Done, Failure, REPLY_LEN_MAX, rounds, run};
 use crate::cells::{Access, Cells};
 use crate::session::queue::Queue;
-use crate::session::resp::{RespSession, Watched};
+use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
 use crate::shard_cell::Key;
 use crate::stats::CallId;
-
-/// The most keys that one connection may watch.
-const WATCHED_MAX: usize = 16_384;
-/// What a watched key takes beside its bytes: the row here and the one in its shard.
-const WATCHED_LEN: usize = 192;
 
 /// `MULTI`
 pub(super) fn multi<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
@@ -62,17 +58,20 @@ pub(super) fn watch<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
             continue;
         }
         if call.session.watched.len() >= WATCHED_MAX {
-            return Err(Failure::text("ERR too many watched keys (16384)"));
+            return Err(Failure::TOO_MANY_WATCHED);
         }
         // What is watched by then stays so: the command goes on with the next key.
         call.check_kept(call.session.watched_len)?;
-        let stamp = call.access.write(key.at.slot, |cell, _| {
+        let token = call.access.write(key.at.slot, |cell, _| {
             cell.reap(key, now);
             cell.watch(key, now)
         });
-        let watched = Watched { at: key.at, stamp, key: Box::from(key.bytes) };
-        call.session.watched.insert(name, watched);
-        call.session.watched_len += key.bytes.len() + WATCHED_LEN;
+        call.session.watch(Watched {
+            at: key.at,
+            token,
+            is_detached: false,
+            key: key.bytes.into(),
+        });
     }
     call.reply().ok();
     Ok(())
@@ -88,9 +87,24 @@ pub(super) fn unwatch<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 /// Ends the watching of every key of a session; to be called before a session with watched keys is dropped.
 pub fn forget_watched<C: Cells>(session: &mut RespSession, access: &mut Access<'_, C>) {
     for ((namespace, _), watched) in std::mem::take(&mut session.watched) {
-        access.write(watched.at.slot, |cell, _| cell.unwatch(namespace, watched.at));
+        if !watched.is_detached {
+            access.write(watched.at.slot, |cell, _| cell.unwatch(namespace, watched.at));
+        }
     }
     session.watched_len = 0;
+}
+
+/// Takes the watched keys from a session whose transaction is executed in rounds: its guards end the watches.
+pub(crate) fn detach_watched<C: Cells>(
+    session: &mut RespSession,
+    access: &mut Access<'_, C>,
+    now: Now,
+) {
+    for watched in session.watched.values_mut().filter(|watched| !watched.is_detached) {
+        access.write(watched.at.slot, |cell, _| cell.detach_watch(watched.at, watched.token, now));
+        watched.is_detached = true;
+    }
+    forget_watched(session, access);
 }
 
 /// `EXEC`
@@ -127,7 +141,7 @@ fn shards_of<C: Cells>(queue: &Queue, call: &Call<'_, '_, C>) -> Vec<usize> {
     let mut shards: Vec<usize> =
         call.session.watched.values().map(|watched| cells.shard_of(watched.at.slot)).collect();
     for (id, args) in queue.iter() {
-        if walks_over_all(id) {
+        if walks_over_all(id) || rounds::is_internal(id, args) {
             return (0..cells.count()).collect();
         }
         shards.extend(
@@ -163,13 +177,13 @@ const fn walks_over_all(id: CommandId) -> bool {
 /// Executes the queue while its shards are held; false, and nothing done, when a watched key was changed.
 fn execute<C: Cells>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     let now = call.now;
-    let mut is_changed = false;
+    let mut is_changed = !rounds::guards_hold(queue, call);
     for ((namespace, _), watched) in &call.session.watched {
         let key = Key { namespace: *namespace, bytes: &watched.key, at: watched.at };
         is_changed |= call.access.write(watched.at.slot, |cell, _| {
             // An entry whose time has come since is a changed one.
             cell.reap(key, now);
-            cell.is_changed(key.namespace, watched.at, watched.stamp)
+            cell.is_changed(watched.at, watched.token)
         });
     }
     forget_watched(call.session, call.access);

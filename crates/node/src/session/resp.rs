@@ -15,6 +15,12 @@ use crate::clients::{ClientRecord, ClientState};
 use crate::execute::keyspace::Listing;
 use crate::incoming::value_awaited;
 use crate::session::queue::Queue;
+use crate::watch::Token;
+
+/// The most keys that one connection may watch.
+pub(crate) const WATCHED_MAX: usize = 16_384;
+/// What a watched key takes beside its bytes: the row here and the one in its shard.
+const WATCHED_LEN: usize = 192;
 
 /// What a RESP connection has agreed on.
 #[derive(Debug)]
@@ -71,8 +77,9 @@ pub(crate) struct Wait {
 #[derive(Clone, Debug)]
 pub(crate) struct Watched {
     pub(crate) at: KeyHash,
-    /// The stamp of the key's shard when it began to be watched.
-    pub(crate) stamp: u64,
+    pub(crate) token: Token,
+    /// Whether the key's primary ends the watch by itself; otherwise it is in a shard here, and the session has to.
+    pub(crate) is_detached: bool,
     pub(crate) key: Box<[u8]>,
 }
 
@@ -109,6 +116,12 @@ impl RespSession {
             decoder: Decoder::new(),
             repeat: Repeat::new(),
         }
+    }
+
+    /// Has the next `EXEC` depend on one more key.
+    pub(crate) fn watch(&mut self, watched: Watched) {
+        self.watched_len += watched.key.len() + WATCHED_LEN;
+        self.watched.insert((watched.token.namespace, watched.at.hash), watched);
     }
 
     /// Begins to wait, as others can see.

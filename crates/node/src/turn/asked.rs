@@ -23,13 +23,6 @@ use crate::session::{Fate, Session, Speaks};
 use crate::spread::{self, PartOf, Scope};
 use crate::stats::Counter;
 
-const WATCHED_ELSEWHERE: Failure = Failure::text(
-    "ERR a key of another node cannot be watched: send WATCH to the node that `ringhold ring locate` names",
-);
-const WATCHED_HERE: Failure = Failure::text(
-    "ERR a transaction with watched keys is executed on one node: give its keys one hash tag",
-);
-
 /// So long a client is not sent to another member that may not know yet that it has the slot now, and would send it back:
 /// clients follow a few redirections only. Members tell each other every 50 ms which map they act on.
 const SENT_BACK_MAX: Duration = Duration::from_millis(250);
@@ -62,6 +55,9 @@ impl Turn {
             // What is under way must not be overtaken, and it may yet have to take another way.
             return Step::Held;
         }
+        if self.begin_procedure(idx, (read.connection, session), scope.slots(), with) {
+            return Step::Done;
+        }
         let wants_loan = match self.borrow(idx, (read, session), is_write, with) {
             Ok(wants_loan) => wants_loan,
             Err(Lent) => return Step::Done,
@@ -90,13 +86,22 @@ impl Turn {
                 }
                 session.fate = self.fate_after(idx);
             }
-            Err(Failure(text)) => {
-                let from = (self.output.bytes.len(), self.output.inserts.len());
-                execute::failed(&text, &mut self.counts, &mut self.output);
-                self.end_refused(idx, session, from, with);
-            }
+            Err(failure) => self.fail(idx, session, &failure, with),
         }
         Step::Done
+    }
+
+    /// Answers a request that is sent to nobody.
+    pub(super) fn fail<C: Cells>(
+        &mut self,
+        idx: usize,
+        session: &mut Session,
+        Failure(text): &Failure,
+        with: With<'_, C>,
+    ) {
+        let from = (self.output.bytes.len(), self.output.inserts.len());
+        execute::failed(text, &mut self.counts, &mut self.output);
+        self.end_refused(idx, session, from, with);
     }
 
     /// A request as what other members execute of it.
@@ -114,9 +119,6 @@ impl Turn {
             let bytes = self.bytes_of(idx, read).to_vec();
             return Ok((vec![(Route::Slot(slot), bytes)], Merge::One));
         };
-        if *id == CommandId::Watch {
-            return Err(WATCHED_ELSEWHERE);
-        }
         if let (Scope::Slot(slot), None, false) = (scope, &resp.queue, *is_inline) {
             // As it came.
             return Ok((vec![(Route::Slot(*slot), self.bytes_of(idx, read).to_vec())], Merge::One));
@@ -131,9 +133,6 @@ impl Turn {
         let Some(queue) = resp.queue.take().filter(|_| *id == CommandId::Exec) else {
             return spread::split(*id, args, among);
         };
-        if !resp.watched.is_empty() {
-            return Err(WATCHED_HERE);
-        }
         let mut primaries = scope.slots().iter().map(|slot| map.slot(*slot).primary);
         let first = primaries.next();
         if let [slot, ..] = scope.slots()
@@ -266,7 +265,7 @@ impl Spoken {
 
     /// The frame that has another member execute a request, and lend the answer if it can; its ticket is given by
     /// [`Parts::set_tickets`].
-    fn frame(self, bytes: &[u8], wants_loan: bool) -> Vec<u8> {
+    pub(super) fn frame(self, bytes: &[u8], wants_loan: bool) -> Vec<u8> {
         let Self { namespace, language } = self;
         let (ticket, map) = (ticket(0, 0, 0), MapIdx(0));
         Frame::Ask(Ask { ticket, map, namespace, language, wants_loan, bytes }).to_bytes()

@@ -30,6 +30,7 @@ use crate::incoming::{
 use crate::session::resp::RespSession;
 use crate::session::{Fate, Loan, Session, Speaks};
 use crate::shard_cell::Key;
+use crate::spread;
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter};
 
@@ -253,11 +254,13 @@ impl Turn {
 
     /// Whether a request waits for the end of a pause.
     fn must_wait(&self, idx: usize, session: &Session, pause: Pause) -> bool {
-        let (What::Resp { command: Some(id), .. }, Speaks::Resp(resp)) =
+        let (What::Resp { command: Some(id), args, is_inline, .. }, Speaks::Resp(resp)) =
             (&self.requests[idx].what, &session.speaks)
         else {
             return false;
         };
+        let input = if *is_inline { &self.inline } else { &self.input };
+        let args = Args { input, ranges: &self.ranges[args.clone()] };
         match (pause, id) {
             (_, CommandId::Client | CommandId::Quit | CommandId::Reset) | (Pause::Off, _) => false,
             (Pause::All, _) => true,
@@ -265,7 +268,7 @@ impl Turn {
                 .queue
                 .as_ref()
                 .is_some_and(|queue| queue.iter().any(|(id, _)| id.command().is_write())),
-            (Pause::Writes, id) => resp.queue.is_none() && id.command().is_write(),
+            (Pause::Writes, id) => resp.queue.is_none() && spread::is_write(*id, args),
         }
     }
 

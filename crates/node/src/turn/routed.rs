@@ -23,7 +23,7 @@ use super::{Read, Turn, What};
 use crate::args::Args;
 use crate::backlog::{self, Backlog, Fault, HOLD, Parts, Waits, Words as _};
 use crate::cells::{Access, Cells};
-use crate::execute::{forget_watched, http};
+use crate::execute::{forget_watched, http, is_internal};
 use crate::forward::ticket;
 use crate::session::resp::Replies;
 use crate::session::waiting::SessionWords;
@@ -215,8 +215,12 @@ impl Turn {
                         (spread::scope_of_queue(queue, watched, node.hash_seed), is_write)
                     }
                     (Some(_), _) => (Scope::Session, false),
+                    // It is refused here: the key's primary would take it for this member's.
+                    (None, id) if is_internal(*id, args) && session.guest.is_none() => {
+                        (Scope::Session, false)
+                    }
                     (None, id) => {
-                        (spread::scope(*id, args, node.hash_seed), id.command().is_write())
+                        (spread::scope(*id, args, node.hash_seed), spread::is_write(*id, args))
                     }
                 }
             }
@@ -244,7 +248,7 @@ impl Turn {
     ) -> Result<(), Admission> {
         let With { cells, node, now, .. } = with;
         let shards = slots.iter().map(|&slot| cells.shard_of(slot)).collect();
-        let namespace = self.namespace_of(idx, session, with);
+        let namespace = self.namespace_of((idx, is_write), session, with);
         let mut access = Access::holding(cells, shards);
         for &slot in slots {
             let admitted = access.read(slot, |cell| {
@@ -336,7 +340,7 @@ impl Turn {
     /// The namespace that all keys of a request are in, if there are any that are not strict.
     fn namespace_of<C: Cells>(
         &self,
-        idx: usize,
+        (idx, is_write): (usize, bool),
         session: &Session,
         with: With<'_, C>,
     ) -> Option<NamespaceId> {
@@ -346,6 +350,8 @@ impl Turn {
         match (&self.requests[idx].what, &session.speaks) {
             // These may touch several databases.
             (What::Resp { command: Some(CommandId::Exec | CommandId::Copy), .. }, _) => None,
+            // The next round relies on this one, which must be committed in a relaxed namespace too.
+            (What::Resp { command: Some(CommandId::Cluster), .. }, _) if is_write => None,
             (What::Resp { .. }, Speaks::Resp(resp)) => Some(resp.namespace),
             (What::Http { plain: Some(plain), .. }, _) => Some(plain.namespace),
             (What::Http { head, .. }, _) => {
@@ -538,7 +544,7 @@ impl Turn {
         if !self.waiting.is_empty() || session.backlog.is_some() {
             self.keep(session, with.now.instant);
         }
-        if let Some(mut backlog) = session.backlog.take() {
+        while let Some(mut backlog) = session.backlog.take() {
             backlog.look(with.now.instant, with.view, |to, frame| {
                 if to == with.view.me {
                     with.cells.request_here(to, frame);
@@ -546,9 +552,16 @@ impl Turn {
                     with.cells.send_request(to, frame);
                 }
             });
+            if let Some(round) = backlog.take_round() {
+                session.backlog = Some(backlog);
+                self.end_round(*round, session, with);
+                self.keep(session, with.now.instant);
+                continue;
+            }
             let is_led = with.view.is_led(with.now.instant);
             backlog.leave(&SessionWords::of(session, with.node, is_led), &mut self.output);
             session.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
+            break;
         }
         self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
     }

@@ -332,7 +332,7 @@ fn what_another_primary_changed_is_changed_for_who_watches_it() {
     let (mut to, types) = shard();
     let slot = Slot::of_key(b"{s}");
     let watched = key(0, b"{s}a");
-    let stamp = to.watch(watched, START);
+    let token = to.watch(watched, START);
     let mut writer = Writer::new(START.unix());
     let change = Change::Put {
         key: b"{s}a",
@@ -344,10 +344,10 @@ fn what_another_primary_changed_is_changed_for_who_watches_it() {
     };
     writer.change(NamespaceId(0), &change, Version(7), &types);
     to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
-    assert!(!to.is_changed(NamespaceId(0), watched.at, stamp));
+    assert!(!to.is_changed(watched.at, token));
     apply(&mut to, slot, &writer.finish()).expect("there is room");
     to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Primary));
-    assert!(to.is_changed(NamespaceId(0), watched.at, stamp));
+    assert!(to.is_changed(watched.at, token));
 }
 
 /// The map of a founder, and the same after another node has registered and is to be filled with every slot.
