@@ -15,6 +15,7 @@ mod near;
 mod operations;
 mod pressure;
 mod resp;
+mod rounds;
 mod routing;
 mod start;
 mod versions;

@@ -19,11 +19,11 @@ pub(crate) fn trio() -> [Node; 3] {
     nodes
 }
 
-fn resp(node: &Node) -> Client {
+pub(crate) fn resp(node: &Node) -> Client {
     Client::connect(&node.resp()[0])
 }
 
-fn http(node: &Node) -> Client {
+pub(crate) fn http(node: &Node) -> Client {
     Client::connect(&node.http()[0])
 }
 
@@ -412,10 +412,10 @@ fn a_transaction_that_is_refused_ends_the_watching_of_its_keys() {
     await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
     let [own, others] = own_and_others(&mut Client::connect(&first.resp_cluster()[0]));
     let mut client = resp(&first);
-    client
-        .check(&format!("WATCH {own}\r\nMULTI\r\nSET {others} v\r\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
+    client.check(&format!("WATCH {own}\r\nMULTI\r\nDBSIZE\r\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
     client.send("EXEC\r\n");
-    assert!(client.line().starts_with("-ERR a transaction with watched keys"));
+    assert!(client.line().starts_with("-ERR 'dbsize' cannot be in a transaction with watched"));
+    client.check(&format!("SET {own} v\r\n"), "+OK\r\n");
     let again = format!("MULTI\r\nSET {others} v\r\nEXEC\r\n");
     client.check(&again, "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n");
     [first, second].into_iter().for_each(Node::stop);
@@ -447,8 +447,8 @@ fn clients_are_told_when_nobody_decides() {
     second.stop();
 }
 
-#[test]
-fn clients_of_redis_cluster_are_told_of_slots_that_nobody_has() {
+/// What is left of two nodes with one copy of each slot; a key that it has, and one that nobody has.
+pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
@@ -462,6 +462,31 @@ fn clients_of_redis_cluster_are_told_of_slots_that_nobody_has() {
     let mut client = Client::connect(&first.resp_cluster()[0]);
     let [own, lost] = own_and_others(&mut client);
     second.abandon();
+    // Until the end of its connections is noticed, a write that is sent there is in doubt.
+    await_answer(&mut resp(&first), &lost, "-TRYAGAIN");
+    (first, [own, lost])
+}
+
+#[test]
+#[expect(clippy::disallowed_methods, reason = "how long it takes is what is tested")]
+fn a_request_that_nobody_serves_is_held_for_a_second_and_then_refused() {
+    let (node, [_, lost]) = with_lost_slots();
+    let is_held = |since: Instant| (950..4000).contains(&since.elapsed().as_millis());
+    let (mut client, since) = (resp(&node), Instant::now());
+    client.check(&format!("SET {lost} 1\r\n"), "-TRYAGAIN ");
+    assert!(is_held(since), "{:?}", since.elapsed());
+    let since = Instant::now();
+    let (status, head, body) = send(&mut http(&node), &format!("PUT /v1/keys/{lost}"), "", "1");
+    assert!(is_held(since), "{:?}", since.elapsed());
+    assert!(status == 503 && head.contains("\r\nretry-after: 1\r\n"), "{head}");
+    assert!(body.contains("not-served") && body.contains(r#""outcome":"not_applied""#), "{body}");
+    node.stop();
+}
+
+#[test]
+fn clients_of_redis_cluster_are_told_of_slots_that_nobody_has() {
+    let (first, [own, lost]) = with_lost_slots();
+    let (mut client, mut http) = (Client::connect(&first.resp_cluster()[0]), http(&first));
     let gone = "DELETE /v1/cluster/nodes/b?mode=dead&force=true";
     assert!(matches!(send(&mut http, gone, "", "").0, 200 | 202));
     await_answer(&mut client, &lost, "-CLUSTERDOWN Hash slot not served");

@@ -1,0 +1,178 @@
+//! `RENAME`, `COPY`, `MSETNX` and `WATCH` on keys of several nodes.
+
+use std::sync::Barrier;
+
+use ringhold::Node;
+
+use crate::cluster::{await_all, replicated};
+use crate::routing::{http, resp, trio, with_lost_slots};
+use crate::{Client, send};
+
+/// Keys of different slots that `node` is the primary of.
+fn keys_of<const N: usize>(node: &Node) -> [String; N] {
+    let mut client = Client::connect(&node.resp_cluster()[0]);
+    let mut keys = (0..100).map(|number| format!("k{number}")).filter(|key| {
+        client.send(format!("EXISTS {key}\r\n"));
+        client.line() == ":0"
+    });
+    std::array::from_fn(|_| keys.next().expect("each node has some of a hundred keys"))
+}
+
+/// Sends commands together, and expects these lines.
+#[track_caller]
+fn check(client: &mut Client, commands: &str, lines: &str) {
+    client.send(format!("{}\r\n", commands.replace("; ", "\r\n")));
+    for line in lines.split("; ") {
+        assert_eq!(client.line(), line, "{commands}");
+    }
+}
+
+/// What clients of all nodes come to at the same time; each is given its number.
+fn race<R: Send>(nodes: &[Node; 3], act: impl Fn(usize, &mut Client) -> R + Sync) -> [R; 3] {
+    let (act, start) = (&act, &Barrier::new(3));
+    std::thread::scope(|scope| {
+        let threads = [0, 1, 2].map(|number| {
+            let mut client = resp(&nodes[number]);
+            scope.spawn(move || {
+                start.wait();
+                act(number, &mut client)
+            })
+        });
+        threads.map(|thread| thread.join().expect("it ends"))
+    })
+}
+
+#[test]
+fn pipelined_commands_answer_as_on_one_node_wherever_their_keys_are() {
+    let nodes = trio();
+    let keys = nodes.each_ref().map(keys_of::<2>);
+    let client = &mut resp(&nodes[0]);
+    for (a, b) in keys.iter().flat_map(|[a, _]| keys.iter().map(move |[_, b]| (a, b))) {
+        let script = [
+            ("RENAME @a @b; COPY @a @b", "-ERR no such key; :0"),
+            ("SET @a 1; RENAME @a @b; INCR @b; GET @a", "+OK; +OK; :2; $-1"),
+            ("SET @a 5; RENAMENX @a @b; COPY @a @b; GET @b", "+OK; :0; :0; $1; 2"),
+            ("COPY @a @b REPLACE; INCR @b; RENAME @b @a; RENAMENX @a @b", ":1; :6; +OK; :1"),
+            ("COPY @b @a DB 1; SELECT 1; GETDEL @a; SELECT 0", ":1; +OK; $1; 6; +OK"),
+            ("COPY @b @a NOW", "-ERR syntax error"),
+            ("MSETNX @a 1 @b 1; DEL @a @b; MSETNX @a 1 @b 2; INCR @b", ":0; :1; :1; :3"),
+            ("WATCH @a; WATCH @b @a; MULTI; INCR @a; INCR @b", "+OK; +OK; +OK; +QUEUED; +QUEUED"),
+            ("EXEC; INCR @a", "*2; :2; :4; :3"),
+            ("WATCH @a; INCR @a; WATCH @a; MULTI; DEL @b; EXEC", "+OK; :4; +OK; +OK; +QUEUED; *-1"),
+            ("WATCH @a; INCR @a; UNWATCH; WATCH @b; MULTI; EXEC", "+OK; :5; +OK; +OK; +OK; *0"),
+            ("WATCH @a; INCR @a; SELECT 1; MULTI; EXEC; SELECT 0", "+OK; :6; +OK; +OK; *-1; +OK"),
+            ("CLUSTER KEY-EXPORT @a", "-ERR only the nodes of a cluster send this command"),
+            ("CLIENT REPLY SKIP; RENAME @a @b; DEL @a @b", ":1"),
+        ];
+        let commands = script.map(|row| row.0).join("; ").replace("@a", a).replace("@b", b);
+        check(client, &commands, &script.map(|row| row.1).join("; "));
+    }
+    let [_, [a, _], [b, _]] = &keys;
+    client.send("HELLO 3\r\nPING\r\n");
+    while client.line() != "+PONG" {}
+    let commands = format!("COPY {a} {b}; WATCH {b}; INCR {a}; RENAME {a} {b}; MULTI; EXEC");
+    check(client, &commands, ":0; +OK; :1; +OK; +OK; _");
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn a_large_value_travels_with_its_deadline_and_content_type() {
+    let nodes = trio();
+    let [[a], [b], [c]] = nodes.each_ref().map(keys_of);
+    let (client, web) = (&mut resp(&nodes[0]), &mut http(&nodes[0]));
+    let value = "0123456789abcdef".repeat(200_000);
+    let fields = "content-type: text/csv\r\ncontent-encoding: br\r\n";
+    assert_eq!(send(web, &format!("PUT /v1/keys/{b}?ttl=1h"), fields, &value).0, 201);
+    client.send(format!("PEXPIRETIME {b}\r\n"));
+    let end = client.line();
+    assert_ne!(end, ":-1");
+    check(client, &format!("RENAME {b} {c}; COPY {c} {a}; EXISTS {b}"), "+OK; :1; :0");
+    for key in [a, c] {
+        check(client, &format!("PEXPIRETIME {key}"), &end);
+        let (_, head, body) = send(web, &format!("GET /v1/keys/{key}"), "", "");
+        assert!(body == value && fields.lines().all(|field| head.contains(field)), "{head}");
+    }
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn competing_transactions_lose_no_update() {
+    let nodes = trio();
+    let [[rules], [counter], [log]] = nodes.each_ref().map(keys_of);
+    check(&mut resp(&nodes[0]), &format!("SET {counter} 0"), "+OK");
+    race(&nodes, |_, client| {
+        let mut done = 0;
+        while done < 50 {
+            check(client, &format!("WATCH {rules} {counter}; GET {counter}"), "+OK");
+            let next = client.bulk().parse::<u32>().expect("a number") + 1;
+            let commands = format!("MULTI; INCR {log}; SET {counter} {next}; EXEC");
+            check(client, &commands, "+OK; +QUEUED; +QUEUED");
+            let reply = client.line();
+            if reply != "*-1" {
+                assert_eq!(reply, "*2");
+                assert!(client.line().starts_with(':') && client.line() == "+OK");
+                done += 1;
+            }
+        }
+    });
+    check(&mut resp(&nodes[0]), &format!("GET {counter}; GET {log}"), "$3; 150; $3; 150");
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn of_competing_msetnx_and_renames_one_succeeds() {
+    let nodes = trio();
+    let keys = nodes.each_ref().map(keys_of::<2>);
+    let [[a, _], [b, _], [c, _]] = &keys;
+    let client = &mut resp(&nodes[0]);
+    for _ in 0..30 {
+        let replies = race(&nodes, |number, client| {
+            let pairs = [0, 1, 2].map(|idx| format!("{} {number}", keys[(number + idx) % 3][0]));
+            client.send(format!("MSETNX {}\r\n", pairs.join(" ")));
+            client.line()
+        });
+        assert_eq!(replies.iter().filter(|reply| *reply == ":0").count(), 2, "{replies:?}");
+        let value = replies.iter().position(|reply| reply == ":1").expect("one has won");
+        let replies = race(&nodes, |number, client| {
+            client.send(format!("RENAME {a} {}\r\n", keys[number][1]));
+            client.line()
+        });
+        let winners: Vec<_> = (0..3).filter(|&number| replies[number] == "+OK").collect();
+        assert_eq!(winners.len(), 1, "{replies:?}");
+        for key in [&keys[winners[0]][1], b, c] {
+            check(client, &format!("GETDEL {key}"), &format!("$1; {value}"));
+        }
+    }
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn a_transaction_aborts_when_the_primary_of_a_watched_key_has_died() {
+    let [first, second, third] = trio();
+    let [key] = keys_of(&third);
+    let mut clients = [&first, &second].map(resp);
+    clients.iter_mut().for_each(|client| check(client, &format!("WATCH {key}"), "+OK"));
+    check(&mut resp(&third), &format!("SET {key} 1"), "+OK");
+    third.abandon();
+    await_all(&[&first, &second], "two copies on two nodes", |seen| replicated(seen, 2));
+    // The new primary has a row for the key too, with stamps of its own.
+    let other = &mut resp(&first);
+    check(other, &format!("WATCH {key}"), "+OK");
+    for client in &mut clients {
+        check(client, &format!("MULTI; DEL {key}; EXEC; GET {key}"), "+OK; +QUEUED; *-1; $1; 1");
+    }
+    [second, first].into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn a_round_that_nobody_serves_ends_its_command_with_what_was_done() {
+    let (node, [own, lost]) = with_lost_slots();
+    let client = &mut resp(&node);
+    check(client, &format!("SET {own} 1; RENAME {own} {lost}; INCR {own}"), "+OK");
+    assert!(client.line().starts_with("-TRYAGAIN "));
+    client.expect(":2\r\n");
+    check(client, &format!("WATCH {own}; MULTI; MSET {lost} 5 {own} 5"), "+OK; +OK; +QUEUED");
+    let partly = "-INDOUBT 1 of 2 parts were done, 0 in doubt: a write was refused (TRYAGAIN)";
+    check(client, &format!("EXEC; INCR {own}"), &format!("{partly}; :6"));
+    node.stop();
+}
