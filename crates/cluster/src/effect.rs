@@ -4,6 +4,8 @@ use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use ringhold_types::prefetch::{prefetch, prefetch_lines};
+
 use crate::codec::{Decode, Encode, Malformed, Reader};
 
 /// Room for most operations, in bytes.
@@ -22,6 +24,12 @@ pub struct EffectBytes {
 }
 
 impl EffectBytes {
+    /// How many there are; their memory is not touched.
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        (self.to - self.from) as usize
+    }
+
     /// The bytes in a buffer of their own, if others share this one: who keeps them would keep all of it.
     #[must_use]
     pub fn apart(&self) -> Self {
@@ -65,6 +73,7 @@ impl fmt::Debug for EffectBytes {
 }
 
 impl Encode for EffectBytes {
+    #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         // No frame is as long as four gigabytes.
         let len = u32::try_from(self.len()).unwrap_or(u32::MAX);
@@ -74,6 +83,7 @@ impl Encode for EffectBytes {
 }
 
 impl Decode for EffectBytes {
+    #[inline]
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let len = u32::from_le_bytes(reader.array()?);
         let bytes = reader.take(usize::try_from(len).map_err(|_| Malformed::Truncated)?)?;
@@ -105,6 +115,7 @@ impl EffectBuffer {
     /// # Panics
     ///
     /// When it is longer than four gigabytes: no value is, and what travels beside one is short.
+    #[inline]
     #[must_use]
     pub fn finish(mut self) -> EffectBytes {
         let to = u32::try_from(self.bytes.len()).expect("an operation is shorter than that");
@@ -123,6 +134,7 @@ pub struct BufferPool(Vec<EffectBytes>);
 
 impl BufferPool {
     /// An empty buffer: one of these that nobody else has, or a new one.
+    #[inline]
     #[must_use]
     pub fn take(&mut self) -> EffectBuffer {
         while let Some(EffectBytes { buffer: mut shell, .. }) = self.0.pop() {
@@ -135,7 +147,21 @@ impl BufferPool {
         EffectBuffer::default()
     }
 
+    /// Has the processor fetch the buffer that is taken next, and what says where the one after it is. A lock is released only
+    /// when all that was written under it is in the cache, so a buffer that is not there is waited for.
+    #[inline]
+    pub(crate) fn fetch(&self) {
+        let mut next = self.0.iter().rev();
+        if let Some(first) = next.next().and_then(|effect| effect.buffer.first()) {
+            prefetch_lines::<4>(first);
+        }
+        if let Some(effect) = next.next() {
+            prefetch(&*effect.buffer);
+        }
+    }
+
     /// Takes an operation that is over, unless it is a long one.
+    #[inline]
     pub fn keep(&mut self, effect: EffectBytes) {
         if self.0.len() < SPARES_MAX && effect.to <= SPARE_LEN_MAX {
             self.0.push(effect);

@@ -102,6 +102,7 @@ mod form {
 }
 
 impl Encode for Message {
+    #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
         if let &Body::Replicate { epoch, sid, prev, ref operations, commit, stamp } = &self.body
             && let [operation] = &operations[..]
@@ -122,6 +123,7 @@ impl Encode for Message {
 }
 
 impl Decode for Message {
+    #[inline(always)] // Else it is written in parts and copied whole, which stalls.
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         match u8::decode(reader)? {
             form::ANY => Ok(Self { slot: Slot::decode(reader)?, body: Body::decode(reader)? }),

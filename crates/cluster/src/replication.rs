@@ -26,6 +26,8 @@ mod backup;
 pub mod loans;
 pub mod pace;
 mod primary;
+mod propose;
+mod queue;
 mod removal;
 mod replica;
 mod tail;
@@ -39,7 +41,7 @@ use std::sync::Arc;
 
 use arrayvec::ArrayVec;
 use ringhold_types::id::{Epoch, MapIdx, Member, Seq};
-use ringhold_types::prefetch::prefetch;
+use ringhold_types::prefetch::{prefetch, prefetch_lines};
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant};
 
@@ -52,7 +54,7 @@ use crate::view::View;
 use agenda::{Agenda, Next, Set};
 use loans::Loans;
 use pace::Paces;
-use replica::{Follower, Needs, Replica};
+use replica::{Needs, Replica};
 pub use replica::{Phase, Role};
 use tail::Spares;
 
@@ -127,10 +129,10 @@ pub enum Refused {
 }
 
 /// An operation that was executed and applied to the store.
-#[derive(Clone, Copy, Debug)]
-pub struct Executed<'a> {
+#[derive(Clone, Debug)]
+pub struct Executed {
     /// What it did.
-    pub effect: &'a EffectBytes,
+    pub effect: EffectBytes,
     /// A hash of the key that it touched; 0: it touched more than one.
     pub touched: u64,
     /// The slot's clocks after it.
@@ -270,8 +272,8 @@ pub struct Replicas {
     sid: u64,
     /// Slots with something to do.
     agenda: Agenda,
-    /// Slots with operations that were not sent yet.
-    unsent: Set,
+    /// Slots with operations that were not sent yet, each once.
+    unsent: Vec<usize>,
     /// Slots whose data is being given to others.
     moving: Set,
     /// Which of them is next.
@@ -309,7 +311,7 @@ impl Replicas {
             spares: Spares::default(),
             sid: 0,
             agenda: Agenda::new(slots),
-            unsent: Set::new(slots),
+            unsent: Vec::new(),
             moving: Set::new(slots),
             moving_next: 0,
             paces: Paces::default(),
@@ -360,6 +362,7 @@ impl Replicas {
     }
 
     /// Counts what has become of the operations of `slot`, which had `before`.
+    #[inline]
     fn count_tail(&mut self, slot: Slot, before: Tails, out: &mut Outbox) {
         let after = self.tail_of(slot);
         let was_full = self.tails.own >= self.tails_len_max;
@@ -447,22 +450,33 @@ impl Replicas {
         number.and_then(Slot::new).expect("the index is one of a slot")
     }
 
-    /// Has the processor fetch what it needs of `slot` for a write. What [`Replicas::fetch_more`] reads comes with it.
+    /// Has the processor fetch what it needs of `slot` for a read.
+    #[inline]
     pub fn fetch(&self, slot: Slot) {
-        let replica = self.replica(slot);
-        prefetch(replica);
-        prefetch(&replica.primary);
+        prefetch(self.replica(slot));
+    }
+
+    /// The same for a write, or for a message. What [`Replicas::fetch_more`] reads comes with it.
+    #[inline]
+    pub fn fetch_to_write(&self, slot: Slot) {
+        prefetch_lines::<2>(self.replica(slot));
     }
 
     /// The rest, when that has come.
+    #[inline]
     pub fn fetch_more(&self, slot: Slot) {
-        if let Some(primary) = &self.replica(slot).primary {
-            prefetch(&**primary);
-            prefetch(&primary.transfers);
+        let replica = self.replica(slot);
+        let is_under_way = replica.tail.fetch();
+        if let Some(primary) = &replica.primary {
+            prefetch_lines::<2>(&**primary);
+            if !is_under_way {
+                self.spares.fetch();
+            }
         }
     }
 
     /// A buffer for the next operation.
+    #[inline]
     pub fn buffer(&mut self) -> EffectBuffer {
         self.spares.buffers.take()
     }
@@ -583,44 +597,6 @@ impl Replicas {
         }
     }
 
-    /// What is asked of the metadata now, added to `proposals`; each is decided on this view's map.
-    pub fn propose(&mut self, now: Instant, additions: Additions, proposals: &mut Proposals) {
-        let mut asking = Vec::new();
-        self.agenda.proposing.list(&mut asking);
-        for idx in asking {
-            let slot = self.slot_at(idx);
-            if !self.may_propose(slot) {
-                self.agenda.proposing.remove(idx);
-            } else if self.loans.has(slot, now) {
-                // A successor, or a new copy, would know nothing of what is lent.
-                self.recall(slot, now, false);
-            } else if self.replica(slot).is_void {
-                proposals.entry(Proposal::Resign).or_default().insert(slot);
-            } else {
-                self.propose_of_primary(now, slot, additions, proposals);
-            }
-        }
-    }
-
-    /// Whether `slot` is in a state to ask something of the metadata; [`Agenda::wake`] follows each change to one.
-    fn may_propose(&self, slot: Slot) -> bool {
-        let replica = self.replica(slot);
-        if replica.is_void {
-            return self.view.map.slot(slot).isr.contains(&self.view.me);
-        }
-        let Some(primary) = &replica.primary else { return false };
-        let config = self.view.map.slot(slot);
-        let is_newcomer = |follower: &Follower| {
-            follower.is_synced && config.stint_of(follower.member) == Some(follower.stint)
-        };
-        matches!(replica.role, Role::Primary(Phase::Quiesce(_)))
-            || !primary.gave_up.is_empty()
-            || matches!(primary.want, Some((_, Want::Remove { .. })))
-            || !primary.pending_add.is_empty()
-            || primary.followers.iter().any(is_newcomer)
-            || self.paces.has_slow() && replica.tail.has_waiting()
-    }
-
     /// The members whose acknowledgement (and read lease) the primary of `slot` needs: the in-sync set of the newest
     /// map, and every addition it has proposed under this configuration.
     pub(crate) fn requires(&self, slot: Slot) -> impl Iterator<Item = Member> {
@@ -662,14 +638,15 @@ impl Replicas {
         let has_filling = !self.view.map.slot(slot).filling.is_empty();
         let replica = self.replica_mut(slot);
         if let Some(primary) = &mut replica.primary {
-            (replica.needs, primary.has_filling) = (needs, has_filling);
+            replica.needs = needs;
+            primary.is_changing = has_filling || primary.has_change();
         }
     }
 
     /// The last operation of `slot`, if it was not sent to anybody yet.
     #[must_use]
     pub fn last_unsent(&self, slot: Slot) -> Option<Seq> {
-        self.unsent.contains(self.index(slot)).then(|| self.last(slot))
+        self.replica(slot).is_unsent.then(|| self.last(slot))
     }
 
     fn has_meta_lease(&self, now: Instant) -> bool {
@@ -720,6 +697,8 @@ impl Replicas {
             assert!(replica.commit <= replica.tail.last().seq, "what is committed is there");
             let is_primary = matches!(replica.role, Role::Primary(_));
             assert_eq!(replica.primary.is_some(), is_primary, "only a primary leads");
+            let is_noted = replica.primary.iter().all(|it| it.is_changing || !it.has_change());
+            assert!(is_noted, "a change of owners is noted");
             let required = self.requires_by_map(slot);
             assert!(self.requires(slot).eq(required), "what a primary needs is noted");
             assert!(is_primary || !replica.tail.has_waiting(), "only a primary's replies wait");

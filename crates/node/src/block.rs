@@ -123,7 +123,7 @@ impl<'c, C: Cells> Block<'c, C> {
         }
         let (locks, lock_of) = (&self.locks, &self.lock_of);
         let mut searches = ArrayVec::<_, BLOCK_LEN>::new();
-        searches.extend(self.rows.iter_mut().zip(places).map(|(row, place)| {
+        searches.extend(self.rows.iter_mut().zip(places.clone()).map(|(row, place)| {
             *row = (NO_LOCK, Probe::NONE);
             let Place { hash, slot, namespace, may_write } = place?;
             let lock = lock_of[cells.shard_of(slot)];
@@ -137,9 +137,11 @@ impl<'c, C: Cells> Block<'c, C> {
         let rows = &mut self.rows[..searches.len()];
         // A node's shards have copies elsewhere all or none.
         if locks.first().is_some_and(|cell| !cell.is_alone()) {
-            for (lock, probe) in &*rows {
-                if let Some(cell) = locks.get(usize::from(*lock)) {
-                    cell.fetch_more_order(probe.at().slot);
+            for ((lock, _), place) in rows.iter().zip(places) {
+                if let Some(Place { slot, may_write: true, .. }) = place
+                    && let Some(cell) = locks.get(usize::from(*lock))
+                {
+                    cell.fetch_more_order(slot);
                 }
             }
         }

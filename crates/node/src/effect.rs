@@ -319,12 +319,11 @@ pub fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
 }
 
 /// The change of an operation that is one plain put; `None`: it is another, or the bytes are none.
-pub(crate) fn plain_put(bytes: &[u8]) -> Option<Effect<'_>> {
-    let mut reader = Reader::new(bytes.get(size_of::<u64>()..)?);
-    if bytes.get(size_of::<u64>()) != Some(&PUT_PLAIN) {
-        return None;
-    }
-    effect(&mut reader).ok().filter(|_| reader.is_empty())
+#[inline]
+pub(crate) fn plain_put(bytes: &[u8]) -> Option<Plain<'_>> {
+    let [PUT_PLAIN, rest @ ..] = bytes.get(size_of::<u64>()..)? else { return None };
+    let mut reader = Reader::new(rest);
+    plain(&mut reader).ok().filter(|_| reader.is_empty())
 }
 
 /// How many changes of an operation write an entry, and need room for it; of bytes that are none, those before they break off.
@@ -355,40 +354,42 @@ pub(crate) fn first_key(bytes: &[u8], seed: HashSeed) -> Option<(NamespaceId, u6
 }
 
 /// What is told of a plain put.
-struct Plain<'a> {
-    namespace: NamespaceId,
-    version: u64,
-    key: &'a [u8],
-    value: &'a [u8],
+pub(crate) struct Plain<'a> {
+    pub(crate) namespace: NamespaceId,
+    pub(crate) version: Version,
+    pub(crate) key: &'a [u8],
+    pub(crate) value: &'a [u8],
 }
 
 /// Takes what follows the tag of a plain put.
-#[inline]
+#[inline(always)]
 fn plain<'a>(reader: &mut Reader<'a>) -> Result<Plain<'a>, Malformed> {
     let [n0, n1, k0, k1, v0, v1, v2, v3, version @ ..] = reader.array::<{ PLAIN_LEN - 1 }>()?;
-    let value_len = usize::try_from(u32::from_le_bytes([v0, v1, v2, v3]));
+    let value_len = usize::try_from(u32::from_le_bytes([v0, v1, v2, v3])).unwrap_or(usize::MAX);
+    let version = Version(u64::from_le_bytes(version));
+    if version > VERSION_MAX {
+        return Err(Malformed::OutOfRange { what: "version" });
+    }
+    if value_len > VALUE_LEN_CEILING {
+        return Err(Malformed::OutOfRange { what: "value" });
+    }
     Ok(Plain {
         namespace: NamespaceId(u16::from_le_bytes([n0, n1])),
-        version: u64::from_le_bytes(version),
+        version,
         key: reader.take(usize::from(u16::from_le_bytes([k0, k1])))?,
-        value: reader.take(value_len.map_err(|_| Malformed::Truncated)?)?,
+        value: reader.take(value_len)?,
     })
 }
 
+#[inline]
 fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
     let tag = u8::decode(reader)?;
     if tag == PUT_PLAIN {
         let Plain { namespace, version, key, value } = plain(reader)?;
-        if version > VERSION_MAX.0 {
-            return Err(Malformed::OutOfRange { what: "version" });
-        }
-        if value.len() > VALUE_LEN_CEILING {
-            return Err(Malformed::OutOfRange { what: "value" });
-        }
         return Ok(Effect::Put {
             namespace,
             key,
-            version: Version(version),
+            version,
             kind: 0,
             client_flags: 0,
             deadlines: Deadlines::default(),

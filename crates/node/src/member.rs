@@ -646,11 +646,8 @@ pub fn receive(now: Now, from: Member, messages: &[Message], shards: &mut impl S
     let mut start = 0;
     for (idx, &end) in ends.iter().enumerate() {
         if start < end {
-            shards.step(now, idx, |cell| {
-                for &number in &order[start..end] {
-                    cell.receive(now, from, (&messages[number], &probes[number]));
-                }
-            });
+            let own = order[start..end].iter().map(|&number| (&messages[number], &probes[number]));
+            shards.step(now, idx, |cell| cell.receive(now, from, own));
         }
         start = end;
     }

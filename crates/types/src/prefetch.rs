@@ -10,6 +10,15 @@ pub fn prefetch<T>(line: &T) {
     Hint::of(line).fetch(0);
 }
 
+/// A cache line of most processors, in bytes.
+const LINE_LEN: usize = 64;
+
+/// Asks for `COUNT` cache lines from the one at `first` on.
+#[inline]
+pub fn prefetch_lines<const COUNT: usize>(first: &impl Sized) {
+    (0..COUNT).for_each(|line| Hint::of(first).fetch(line * LINE_LEN));
+}
+
 /// Where something was in memory: good for having it fetched, and for nothing else. What is there now may be another thing, or
 /// nothing.
 #[derive(Clone, Copy, Debug)]

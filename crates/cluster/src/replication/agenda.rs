@@ -40,10 +40,6 @@ impl Set {
         }
     }
 
-    pub(super) fn contains(&self, idx: usize) -> bool {
-        self.words[idx / 64] & 1 << (idx % 64) != 0
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.words[..self.end].iter().all(|&word| word == 0)
     }
@@ -52,12 +48,6 @@ impl Set {
     pub(super) fn list(&self, out: &mut impl Extend<usize>) {
         let words = self.words[..self.end].iter().enumerate();
         words.for_each(|(at, &word)| list_word(at, word, out));
-    }
-
-    /// Takes them all out; see [`Set::list`].
-    pub(super) fn drain(&mut self, out: &mut impl Extend<usize>) {
-        let words = self.words[..self.end].iter_mut().enumerate();
-        words.for_each(|(at, word)| list_word(at, std::mem::take(word), out));
     }
 }
 

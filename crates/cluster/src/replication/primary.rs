@@ -5,23 +5,20 @@ use std::sync::Arc;
 use ringhold_types::id::{Epoch, MapIdx, Member, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
-use smallvec::SmallVec;
 
 use super::loans::LENT_MAX;
 use super::pace::LATE;
 use super::replica::{Follower, Needs, Phase, Role};
 use super::tail::{Gated, TOUCHES_ALL};
 use super::{
-    Additions, Event, Executed, Kept, Outbox, Proposal, Proposals, RESEND_AFTER, Refused, Release,
-    Replicas, Required, SlotStore, Ticket, Want,
+    Event, Executed, Kept, Outbox, RESEND_AFTER, Refused, Release, Replicas, Required, SlotStore,
+    Ticket, Want,
 };
 use crate::map::Config;
 use crate::marks::mark;
 use crate::message::{Body, Message, Operation, Operations, Position};
 use crate::mutants::{Rule, without};
 
-/// So many copies of a slot are left at least when one is let go for being slow.
-const COPIES_WITHOUT_SLOW: usize = 2;
 /// The most bytes of operations that one message carries; a single longer one goes alone.
 const MESSAGE_LEN_MAX: usize = 256 << 10;
 
@@ -258,24 +255,22 @@ impl Replicas {
     /// # Panics
     ///
     /// Unless this member is the slot's primary: nobody else executes.
-    pub fn append(&mut self, slot: Slot, executed: Executed<'_>, out: &mut Outbox) -> Seq {
+    pub fn append(&mut self, slot: Slot, executed: Executed, out: &mut Outbox) -> Seq {
         let tail = self.tail_of(slot);
         let (replica, spares) = self.replica_with_spares(slot);
         let epoch = replica.promised;
         let effect = executed.effect;
         let primary = replica.primary.as_mut().expect("only a primary executes");
         let is_alone = replica.needs == Needs::Nobody;
-        for transfer in primary.transfers.iter_mut().filter(|transfer| !transfer.is_refused()) {
-            transfer.parts += 1;
-            let (sid, number) = (transfer.sid, transfer.parts);
-            let body = Body::TransferPart { sid, number, effect: effect.clone() };
-            out.messages.push((transfer.member, Message { slot, body }));
+        if primary.is_changing {
+            primary.send_to_filling(slot, &effect, out);
         }
         let is_kept = !is_alone || !primary.followers.is_empty();
         let seq = replica.tail.last().seq.next();
-        let operation = Operation { epoch, effect: effect.clone() };
+        let operation = Operation { epoch, effect };
         replica.tail.push(operation, executed.touched, spares);
         replica.tail.set_stamp(executed.stamp);
+        spares.fetch();
         if is_alone {
             // Nobody else has to have it: who is only being filled is not waited for.
             replica.commit = seq;
@@ -285,17 +280,19 @@ impl Replicas {
         self.count_tail(slot, tail, out);
         if is_kept {
             let idx = self.index(slot);
-            self.unsent.insert(idx);
+            if !std::mem::replace(&mut self.slots[idx].is_unsent, true) {
+                self.unsent.push(idx);
+            }
             self.agenda.await_answer(idx);
         }
         seq
     }
 
     /// Sends what was appended since the last call: once for all that a batch of requests did.
+    #[inline]
     pub fn flush(&mut self, now: Instant, out: &mut Outbox) {
-        let mut unsent = SmallVec::<[usize; 32]>::new();
-        self.unsent.drain(&mut unsent);
-        for idx in unsent {
+        while let Some(idx) = self.unsent.pop() {
+            self.slots[idx].is_unsent = false;
             self.send_operations(now, self.slot_at(idx), out);
         }
     }
@@ -518,7 +515,9 @@ impl Replicas {
             self.wake(slot);
         }
         self.try_commit(slot, out);
-        self.advance(now, slot, store, out);
+        if self.replica(slot).role != Role::Primary(Phase::Serving) {
+            self.advance(now, slot, store, out);
+        }
         if !self.has_work(slot) {
             self.agenda.rest(self.index(slot));
         }
@@ -575,6 +574,7 @@ impl Replicas {
             return;
         }
         if !primary.gave_up.contains(&from) && primary.gave_up.try_push(from).is_ok() {
+            primary.is_changing = true;
             self.wake(slot);
         }
     }
@@ -585,7 +585,7 @@ impl Replicas {
             return;
         }
         if let Some(primary) = &mut self.replica_mut(slot).primary {
-            primary.want = Some((ver, want));
+            (primary.want, primary.is_changing) = (Some((ver, want)), true);
             self.wake(slot);
         }
     }
@@ -706,81 +706,11 @@ impl Replicas {
         replica.role != Role::Primary(Phase::Serving)
             || !primary.followers.iter().all(is_told)
             || replica.tail.has_waiting()
-            || primary.transfers.iter().any(|transfer| transfer.is_refused())
-            || !primary.gave_up.is_empty()
-            || primary.want.is_some()
-            || primary.has_filling && self.next_to_fill(slot).is_some()
-    }
-
-    /// Adds what the primary of `slot` asks of the metadata.
-    pub(super) fn propose_of_primary(
-        &mut self,
-        now: Instant,
-        slot: Slot,
-        additions: Additions,
-        proposals: &mut Proposals,
-    ) {
-        let map = self.map();
-        let config = map.slot(slot);
-        let replicas = usize::from(self.view.map.settings.replicas);
-        let replica = self.replica(slot);
-        let Some(primary) = &replica.primary else { return };
-        let last = replica.tail.last().seq;
-        let mut propose = |proposal| proposals.entry(proposal).or_default().insert(slot);
-        if let Role::Primary(Phase::Quiesce(to)) = replica.role
-            && replica.commit == last
-            && config.isr.contains(&to)
-        {
-            propose(Proposal::HandOver { to });
-        }
-        for victim in primary.gave_up.iter().filter(|member| config.isr.contains(member)) {
-            mark("removal.gave-up");
-            propose(Proposal::Remove { victim: *victim });
-        }
-        let is_slow = |member: &&Member| self.paces.is_slow(now, **member);
-        if config.isr.len() > COPIES_WITHOUT_SLOW
-            && replica.tail.has_waiting()
-            && let Some(&victim) = config.isr.iter().find(is_slow)
-        {
-            mark("removal.slow");
-            propose(Proposal::Remove { victim });
-        }
-        if let Some((ver, Want::Remove { victim })) = primary.want
-            && ver == config.ver
-            && config.isr.contains(&victim)
-            && victim != self.view.me
-            // Where fewer nodes than that take data, who leaves is not kept for the number's sake.
-            && config.isr.len() > replicas.min(map.takers().max(1))
-        {
-            mark("removal.planned");
-            propose(Proposal::Remove { victim });
-        }
-        if replica.role != Role::Primary(Phase::Serving) {
-            return;
-        }
-        let leases = Arc::clone(&self.view.leases);
-        let ready: Vec<(Member, MapIdx)> = primary
-            .followers
-            .iter()
-            .filter(|follower| follower.is_synced && follower.matched == last)
-            .filter(|follower| config.stint_of(follower.member) == Some(follower.stint))
-            .filter(|follower| now < leases.held_until(follower.member))
-            .map(|follower| (follower.member, follower.stint))
-            .collect();
-        let pending = primary.pending_add.clone();
-        // Proposed once, it is required until the configuration changes, whether it has everything again or not.
-        let again = config.filling.iter().filter(|filling| pending.contains(&filling.member));
-        let again: Vec<_> = again.map(|filling| (filling.member, filling.stint)).collect();
-        let Some(primary) = &mut self.replica_mut(slot).primary else { return };
-        for (who, stint) in ready.into_iter().chain(again) {
-            if !primary.pending_add.contains(&who) && primary.pending_add.try_push(who).is_err() {
-                continue;
-            }
-            if additions == Additions::Proposed {
-                proposals.entry(Proposal::Add { who, stint }).or_default().insert(slot);
-            }
-        }
-        self.note_needs(slot);
+            || primary.is_changing
+                && (primary.transfers.iter().any(|transfer| transfer.is_refused())
+                    || !primary.gave_up.is_empty()
+                    || primary.want.is_some()
+                    || self.next_to_fill(slot).is_some())
     }
 }
 

@@ -51,6 +51,8 @@ pub(super) struct Replica {
     pub(super) needs: Needs,
     /// A check failed: this copy answers nothing until a map without it, or a new generation.
     pub(super) is_void: bool,
+    /// Whether it is among the slots with operations that were not sent yet.
+    pub(super) is_unsent: bool,
     pub(super) commit: Seq,
     pub(super) tail: Tail,
     /// The session of whom we follow with us.
@@ -78,8 +80,8 @@ pub(super) struct Replica {
 #[repr(C, align(64))]
 pub(super) struct Primary {
     pub(super) followers: SmallVec<[Follower; 1]>,
-    /// Whether the map has members that are to be filled.
-    pub(super) has_filling: bool,
+    /// False only while nobody is to be filled, has given up, or is wanted elsewhere: a write then reads none of the fields below.
+    pub(super) is_changing: bool,
     pub(super) transfers: Vec<Transfer>,
     /// Members whose addition was proposed under the present configuration.
     pub(super) pending_add: ArrayVec<Member, FILLING_MAX>,
@@ -87,6 +89,13 @@ pub(super) struct Primary {
     pub(super) gave_up: ArrayVec<Member, FILLING_MAX>,
     /// What the metadata leader wants, and of which configuration.
     pub(super) want: Option<(MapIdx, Want)>,
+}
+
+impl Primary {
+    /// Whether it has a part in a change of the slot's owners.
+    pub(super) fn has_change(&self) -> bool {
+        !self.transfers.is_empty() || !self.gave_up.is_empty() || self.want.is_some()
+    }
 }
 
 /// Whose acknowledgements a primary needs.
@@ -184,6 +193,7 @@ impl Replica {
     }
 
     /// Forgets the operations that nobody will be sent any more.
+    #[inline]
     pub(super) fn trim(&mut self, spares: &mut Spares) {
         let followers = self.primary.as_ref().map_or(&[][..], |primary| &primary.followers);
         let kept = followers.iter().map(|follower| follower.matched).fold(self.commit, Seq::min);

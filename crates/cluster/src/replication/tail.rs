@@ -3,12 +3,13 @@
 //! Every slot is written to, and few have something on its way at a time: what those need is given to them by their shard
 //! ([`Spares`]), so that the same memory is used again while the processor still has it.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
 use ringhold_types::id::Seq;
-use smallvec::smallvec;
+use ringhold_types::prefetch::prefetch_lines;
 
 use super::Ticket;
+use super::queue::Queue;
 use crate::effect::BufferPool;
 use crate::message::{Operation, Operations, Position, Stamp};
 
@@ -28,6 +29,17 @@ pub(super) struct Spares {
     pub(super) buffers: BufferPool,
 }
 
+impl Spares {
+    /// Has the processor fetch what is given next.
+    #[inline]
+    pub(super) fn fetch(&self) {
+        if let Some(pending) = self.pendings.last() {
+            pending.fetch();
+        }
+        self.buffers.fetch();
+    }
+}
+
 /// A reply that waits until `gate` is committed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Gated {
@@ -45,14 +57,22 @@ struct Kept {
 
 /// What a slot has while operations are kept.
 #[derive(Debug, Default)]
+#[repr(align(64))]
 pub(super) struct Pending {
-    operations: VecDeque<Kept>,
+    operations: Queue<Kept>,
     /// Bytes of the operations.
     len: usize,
     /// The primary's clocks at the last operation.
     stamp: Stamp,
     /// Replies that wait, in the order of what they wait for.
-    gated: VecDeque<Gated>,
+    gated: Queue<Gated>,
+}
+
+impl Pending {
+    #[inline]
+    fn fetch(&self) {
+        prefetch_lines::<{ size_of::<Self>() / align_of::<Self>() }>(self);
+    }
 }
 
 /// The operations after a position.
@@ -64,12 +84,19 @@ pub(super) struct Tail {
 }
 
 impl Tail {
+    /// Has the processor fetch what is under way; whether there is any.
+    #[inline]
+    pub(super) fn fetch(&self) -> bool {
+        self.pending.as_deref().inspect(|pending| pending.fetch()).is_some()
+    }
+
     /// What is before the first operation.
     pub(super) fn base(&self) -> Position {
         self.base
     }
 
     /// The last operation.
+    #[inline]
     pub(super) fn last(&self) -> Position {
         let Some(pending) = &self.pending else { return self.base };
         let seq = Seq(self.base.seq.0 + pending.operations.len() as u64);
@@ -96,12 +123,15 @@ impl Tail {
     }
 
     /// All operations after `seq`, which is kept or the base, `len_max` bytes of effects of them but at least one.
+    #[inline]
     pub(super) fn after(&self, seq: Seq, len_max: usize) -> Operations {
         let Some(pending) = &self.pending else { return Operations::new() };
         let first = self.index(seq.next()).unwrap_or(0);
-        if first + 1 == pending.operations.len() {
+        if first + 1 == pending.operations.len()
+            && let Some(last) = pending.operations.back()
+        {
             // Nearly always.
-            return smallvec![pending.operations[first].operation.clone()];
+            return Operations::from_buf([last.operation.clone()]);
         }
         let mut len = 0;
         let operations = pending.operations.iter().map(|kept| &kept.operation);
@@ -114,6 +144,7 @@ impl Tail {
     }
 
     /// Takes the next operation, which touched this (see [`super::Replicas::append`]).
+    #[inline]
     pub(super) fn push(&mut self, operation: Operation, touched: u64, spares: &mut Spares) {
         let pending = self.pending.get_or_insert_with(|| spares.pendings.pop().unwrap_or_default());
         pending.len += operation.effect.len();
@@ -133,8 +164,8 @@ impl Tail {
     /// Forgets the operations up to `seq`.
     pub(super) fn trim(&mut self, seq: Seq, spares: &mut Spares) {
         let Some(pending) = &mut self.pending else { return };
-        while self.base.seq < seq
-            && let Some(Kept { operation, .. }) = pending.operations.pop_front()
+        while let Some(Kept { operation, .. }) =
+            pending.operations.pop_front_if(|_| self.base.seq < seq)
         {
             pending.len -= operation.effect.len();
             self.base = Position { epoch: operation.epoch, seq: self.base.seq.next() };
@@ -151,13 +182,14 @@ impl Tail {
     }
 
     /// The last operation that touched one of `keys`; [`TOUCHES_ALL`] among them: any operation.
+    #[inline]
     pub(super) fn last_touching(&self, keys: &[u64]) -> Option<Seq> {
         let operations = &self.pending.as_ref()?.operations;
         let is_any = keys.contains(&TOUCHES_ALL);
         let touches =
             |kept: &Kept| is_any || kept.touched == TOUCHES_ALL || keys.contains(&kept.touched);
-        let at = operations.iter().rposition(touches)?;
-        Some(Seq(self.base.seq.0 + 1 + at as u64))
+        let later = operations.iter().rev().position(touches)?;
+        Some(Seq(self.base.seq.0 + (operations.len() - later) as u64))
     }
 
     /// Bytes of the operations.
@@ -188,8 +220,7 @@ impl Tail {
             unreachable!("who waits for an operation waits for one that is kept")
         };
         // A read of an old operation overtakes nothing that waits for an older one.
-        let at = gated.partition_point(|other| other.gate <= reply.gate);
-        gated.insert(at, reply);
+        gated.insert_behind(reply, |other| other.gate <= reply.gate);
     }
 
     /// Whether replies wait.

@@ -10,8 +10,9 @@ use ringhold_types::time::{Duration, Instant};
 use smallvec::SmallVec;
 
 use super::pace::LATE;
-use super::replica::{Follower, Phase, Role, Transfer};
+use super::replica::{Follower, Phase, Primary, Role, Transfer};
 use super::{Outbox, Replicas, SlotStore, TRANSFER_STALL};
+use crate::effect::EffectBytes;
 use crate::map::{FILLING_MAX, Filling};
 use crate::message::{Body, Message};
 use crate::mutants::{Rule, without};
@@ -21,6 +22,18 @@ const STEPS_MAX: usize = 64;
 
 /// Bytes a microsecond that the slowest connection between nodes carries.
 const SLOW_RATE: usize = 5;
+
+impl Primary {
+    /// Sends an operation that was executed to those that are being filled.
+    pub(super) fn send_to_filling(&mut self, slot: Slot, effect: &EffectBytes, out: &mut Outbox) {
+        for transfer in self.transfers.iter_mut().filter(|transfer| !transfer.is_refused()) {
+            transfer.parts += 1;
+            let (sid, number) = (transfer.sid, transfer.parts);
+            let body = Body::TransferPart { sid, number, effect: effect.clone() };
+            out.messages.push((transfer.member, Message { slot, body }));
+        }
+    }
+}
 
 impl Replicas {
     /// Whether there is anything for [`Replicas::transfer`].

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use ringhold_cluster::effect::EffectBytes;
 use ringhold_cluster::map::AckMode;
-use ringhold_cluster::message::{Body, Message, Stamp};
+use ringhold_cluster::message::{Message, Stamp};
 use ringhold_cluster::mutants::{Rule, without};
 use ringhold_cluster::replication::{
     Additions, Executed, Kept, Outbox, Proposals, Refused, Replicas, Role as ReplicaRole,
@@ -33,7 +33,7 @@ use smallvec::SmallVec;
 
 use super::{CellLog, Order, ShardCell};
 use crate::content_types::ContentTypes;
-use crate::effect::{self, Effect, VERSION_MAX, Writer};
+use crate::effect::{self, Effect, Plain, VERSION_MAX, Writer};
 use crate::leases::Grant;
 
 /// Bytes of entries that one step of a walk over a slot hands out, but always whole groups of equal fragment.
@@ -295,7 +295,7 @@ impl Copied {
     }
 
     fn take(&mut self, slot: Slot, writer: Writer, touched: Touched, stamp: Stamp) {
-        let executed = Executed { effect: &writer.finish(), touched: touched.hash(), stamp };
+        let executed = Executed { effect: writer.finish(), touched: touched.hash(), stamp };
         self.replicas.append(slot, executed, &mut self.out);
     }
 }
@@ -338,8 +338,10 @@ impl ShardCell {
     /// Has the processor fetch what it needs of the order of `slot`; see [`Replicas::fetch`].
     #[inline]
     pub(crate) fn fetch_order(&self, slot: Slot, may_write: bool) {
-        if let Some(replicas) = self.replicas() {
-            replicas.fetch(slot);
+        match self.replicas() {
+            Some(replicas) if may_write => replicas.fetch_to_write(slot),
+            Some(replicas) => replicas.fetch(slot),
+            None => {}
         }
         if may_write {
             prefetch(&self.log.versions[slot.index() >> self.log.shards_log2]);
@@ -395,16 +397,29 @@ impl ShardCell {
         }
     }
 
-    /// Takes a message of another member; the probe is of what it changes first, if that was looked for.
-    pub fn receive(&mut self, now: Now, from: Member, (message, probe): (&Message, &Probe)) {
-        if let Body::Room { entries } = &message.body {
-            return self.give_room(now, (message.slot, from), entries);
+    /// Takes messages of another member, in their order; each probe is of what its message changes first, if that was looked for.
+    pub fn receive<'m>(
+        &mut self,
+        now: Now,
+        from: Member,
+        mut messages: impl Iterator<Item = (&'m Message, &'m Probe)>,
+    ) {
+        loop {
+            // Room is made by operations of this member's own, which the shard takes only between those of others.
+            let mut stopped_at = None;
+            self.with_copies(now, |replicas, store, out| {
+                for (message, probe) in messages.by_ref() {
+                    if !store.is_ready_for(message) {
+                        stopped_at = Some(message);
+                        return;
+                    }
+                    store.probe = probe;
+                    replicas.receive(now.instant, (from, message), store, out);
+                }
+            });
+            let Some(message) = stopped_at else { return };
+            self.receive_with_room(now, from, message);
         }
-        self.make_room_for_copies(now, message);
-        self.with_copies(now, |replicas, store, out| {
-            store.probe = *probe;
-            replicas.receive(now.instant, (from, message), store, out);
-        });
     }
 
     /// Does what time brings to its slots; see [`Replicas::tick`].
@@ -461,10 +476,10 @@ impl ShardCell {
     }
 
     /// Calls `act` with the replication of the slots and their data.
-    fn with_copies(
+    fn with_copies<'m>(
         &mut self,
         now: Now,
-        act: impl FnOnce(&mut Replicas, &mut Copies<'_>, &mut Outbox),
+        act: impl FnOnce(&mut Replicas, &mut Copies<'_, 'm>, &mut Outbox),
     ) {
         self.log.begin(now);
         let order = mem::replace(&mut self.log.order, Order::Applied(Version::default()));
@@ -474,7 +489,7 @@ impl ShardCell {
         };
         let Copied { replicas, out, clocks, content_types, lacking, .. } = &mut *copied;
         let (shard, log) = (&mut self.shard, &mut self.log);
-        let probe = Probe::NONE;
+        let probe = &Probe::NONE;
         act(replicas, &mut Copies { shard, log, clocks, content_types, lacking, probe }, out);
         self.log.order = Order::Copied(copied);
     }
@@ -492,17 +507,17 @@ impl ShardCell {
 }
 
 /// The data of a shard's slots, as replication changes it.
-struct Copies<'a> {
+struct Copies<'a, 'm> {
     shard: &'a mut Shard,
     log: &'a mut CellLog,
     clocks: &'a mut Clocks,
     content_types: &'a ContentTypes,
     lacking: &'a mut u64,
     /// Of the entry that is changed next, if it was looked for.
-    probe: Probe,
+    probe: &'m Probe,
 }
 
-impl Copies<'_> {
+impl Copies<'_, '_> {
     /// What `changes`, which travelled as `len` bytes, may take here in all.
     fn need_of(&self, slot: Slot, changes: &[Effect<'_>], len: usize) -> u64 {
         // What most operations are, without the lists.
@@ -527,6 +542,13 @@ impl Copies<'_> {
         spaces.fold(self.shard.need_of_copies(slot, written, len), u64::saturating_add)
     }
 
+    /// The entry that is written next has `version`.
+    fn apply_as(&mut self, version: Version) {
+        if let Order::Applied(next) = &mut self.log.order {
+            *next = version;
+        }
+    }
+
     fn version(&mut self, slot: Slot) -> &mut Version {
         &mut self.log.versions[slot.index() >> self.log.shards_log2]
     }
@@ -546,7 +568,7 @@ impl Copies<'_> {
     fn change(&mut self, slot: Slot, clock: UnixTime, change: &Effect<'_>) -> bool {
         let (namespace, key) = match *change {
             Effect::Put { namespace, key, version, .. } => {
-                self.log.order = Order::Applied(version);
+                self.apply_as(version);
                 let last = self.version(slot);
                 *last = version.max(*last);
                 (namespace, key)
@@ -588,21 +610,18 @@ impl Copies<'_> {
         };
         self.shard.update(namespace, key, at, clock, self.log, |_| decision).is_ok()
     }
-}
 
-impl Copies<'_> {
     /// Writes a plain value over one of the same length, if that is what `effect` does; false: nothing was done.
     fn replace(&mut self, slot: Slot, effect: &[u8]) -> bool {
         // A write ends the lease to fill its key.
         if self.probe.at().slot != slot || !self.log.leases.is_empty() {
             return false;
         }
-        let Some(Effect::Put { namespace, key, version, value, .. }) = effect::plain_put(effect)
-        else {
+        let Some(Plain { namespace, key, version, value }) = effect::plain_put(effect) else {
             return false;
         };
-        self.log.order = Order::Applied(version);
-        let is_done = self.shard.replace(&self.probe, (namespace, key), value, self.log).is_some();
+        self.apply_as(version);
+        let is_done = self.shard.replace(self.probe, (namespace, key), value, self.log).is_some();
         if is_done {
             let last = self.version(slot);
             *last = version.max(*last);
@@ -611,7 +630,7 @@ impl Copies<'_> {
     }
 }
 
-impl SlotStore for Copies<'_> {
+impl SlotStore for Copies<'_, '_> {
     fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), Refused> {
         if self.replace(slot, effect) {
             return Ok(());

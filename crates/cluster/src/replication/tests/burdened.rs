@@ -108,7 +108,7 @@ fn a_slot_goes_on_without_the_one_backup_that_is_slow() {
     for ms in (0..6000).step_by(10) {
         let (now, is_whole) = (at(ms), map.slot(slot).isr.len() == 3);
         if is_whole {
-            let effect = &EffectBytes::from(vec![1]);
+            let effect = EffectBytes::from(vec![1]);
             let executed = Executed { effect, touched: 1, stamp: Stamp::default() };
             let seq = replicas.append(slot, executed, &mut out);
             replicas.wait(slot, seq, (Ticket(ms), true), &mut out);

@@ -60,7 +60,7 @@ fn slot() -> Slot {
 fn append(node: &mut Node, (key, value): (u64, u64), out: &mut Outbox) -> Seq {
     let effect = effect(key, value);
     node.store.apply(slot(), &effect).expect("there is room");
-    let executed = Executed { effect: &effect, touched: key + 1, stamp: Stamp::default() };
+    let executed = Executed { effect, touched: key + 1, stamp: Stamp::default() };
     node.replicas.append(slot(), executed, out)
 }
 

@@ -412,8 +412,7 @@ impl World {
             node.replicas.transfer(now, &mut len, &mut node.store, out);
             if let Some(slot) = full.filter(|&slot| node.replicas.may_remove(slot, now)) {
                 let effect = effect(EVICTED, 0);
-                let executed =
-                    Executed { effect: &effect, touched: EVICTED + 1, stamp: Stamp::default() };
+                let executed = Executed { effect, touched: EVICTED + 1, stamp: Stamp::default() };
                 node.replicas.append(slot, executed, out);
             }
         });
@@ -634,7 +633,7 @@ impl World {
                 node.store.values.insert((slot, key), value);
                 let effect = effect(key, value);
                 let stamp = Stamp::default();
-                let executed = Executed { effect: &effect, touched: key + 1, stamp };
+                let executed = Executed { effect, touched: key + 1, stamp };
                 let gate = replicas.append(slot, executed, out);
                 replicas.wait(slot, gate, (ticket, true), out);
             }

@@ -12,11 +12,13 @@ use std::sync::Arc;
 use ringhold_cluster::marks::mark;
 use ringhold_cluster::message::{Body, Message, Written};
 use ringhold_store::hash::KeyHash;
+use ringhold_store::shard::Shard;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use super::super::ShardCell;
+use super::Copies;
 use crate::effect;
 
 /// Others are asked for room when the own slots have less than so many quarters of their part.
@@ -28,24 +30,49 @@ const EVICTIONS_MIN: u64 = 8;
 /// Bytes that an eviction brings at least, when much of what it looks at is kept.
 const EVICTED_LEN_MIN: u64 = 4096;
 
-impl ShardCell {
-    /// Makes room for the operations of `message`.
-    pub(super) fn make_room_for_copies(&mut self, now: Now, message: &Message) {
-        let (count, len) = if let Body::Replicate { operations, .. }
-        | Body::Fetched { operations, .. } = &message.body
-        {
-            let lens = operations.iter().map(|operation| operation.effect.len());
-            (operations.len(), lens.sum())
-        } else if let Body::TransferPart { effect, .. } = &message.body {
-            (effect::written(effect), effect.len())
-        } else {
-            return;
-        };
-        if count == 0 {
-            return;
+/// The most bytes that the operations of `message` take in `shard`; `None`: it has none.
+#[inline]
+fn need_of(shard: &Shard, message: &Message) -> Option<u64> {
+    let (count, len) = if let Body::Replicate { operations, .. }
+    | Body::Fetched { operations, .. } = &message.body
+    {
+        let lens = operations.iter().map(|operation| operation.effect.len());
+        (operations.len(), lens.sum())
+    } else if let Body::TransferPart { effect, .. } = &message.body {
+        (effect::written(effect), effect.len())
+    } else {
+        return None;
+    };
+    (count > 0).then(|| shard.need_of_copies(message.slot, count, len))
+}
+
+impl Copies<'_, '_> {
+    /// Whether `message` can be taken without evicting anything.
+    #[inline]
+    pub(super) fn is_ready_for(&self, message: &Message) -> bool {
+        match need_of(self.shard, message) {
+            Some(need) => *self.lacking == 0 && self.shard.is_ready_for_copies(message.slot, need),
+            None => !matches!(message.body, Body::Room { .. }),
         }
-        let lacking = self.copied_mut().map_or(0, |copied| mem::take(&mut copied.lacking));
-        let need = self.shard.need_of_copies(message.slot, count, len).max(lacking);
+    }
+}
+
+impl ShardCell {
+    /// Takes a message that needs room, or asks for it.
+    pub(super) fn receive_with_room(&mut self, now: Now, from: Member, message: &Message) {
+        if let Body::Room { entries } = &message.body {
+            return self.give_room(now, (message.slot, from), entries);
+        }
+        self.make_room_for_copies(now, message);
+        self.with_copies(now, |replicas, store, out| {
+            replicas.receive(now.instant, (from, message), store, out);
+        });
+    }
+
+    /// Makes room for the operations of `message`.
+    fn make_room_for_copies(&mut self, now: Now, message: &Message) {
+        let Some(need) = need_of(&self.shard, message) else { return };
+        let need = need.max(self.copied_mut().map_or(0, |copied| mem::take(&mut copied.lacking)));
         for _ in 0..EVICTIONS_MIN + need / EVICTED_LEN_MIN {
             if self.shard.is_ready_for_copies(message.slot, need) {
                 return;
@@ -100,7 +127,7 @@ impl ShardCell {
     }
 
     /// Evicts what `from`, who has a copy of `slot`, has no room for, unless it is in use.
-    pub(super) fn give_room(&mut self, now: Now, (slot, from): (Slot, Member), named: &[Written]) {
+    fn give_room(&mut self, now: Now, (slot, from): (Slot, Member), named: &[Written]) {
         let Some(copied) = self.copied() else { return };
         let config = copied.replicas.view().map.slot(slot);
         let has_copy = config.isr.contains(&from) || config.stint_of(from).is_some();

@@ -1,0 +1,125 @@
+//! What the slots of a shard ask of the metadata: additions, removals, hand-overs, resignations (sections 8.2, 9 and 10).
+
+use std::sync::Arc;
+
+use ringhold_types::id::{MapIdx, Member};
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Instant;
+
+use super::replica::{Follower, Phase, Role};
+use super::{Additions, Proposal, Proposals, Replicas, Want};
+use crate::marks::mark;
+
+/// So many copies of a slot are left at least when one is let go for being slow.
+const COPIES_WITHOUT_SLOW: usize = 2;
+
+impl Replicas {
+    /// What is asked of the metadata now, added to `proposals`; each is decided on this view's map.
+    pub fn propose(&mut self, now: Instant, additions: Additions, proposals: &mut Proposals) {
+        let mut asking = Vec::new();
+        self.agenda.proposing.list(&mut asking);
+        for idx in asking {
+            let slot = self.slot_at(idx);
+            if !self.may_propose(slot) {
+                self.agenda.proposing.remove(idx);
+            } else if self.loans.has(slot, now) {
+                // A successor, or a new copy, would know nothing of what is lent.
+                self.recall(slot, now, false);
+            } else if self.replica(slot).is_void {
+                proposals.entry(Proposal::Resign).or_default().insert(slot);
+            } else {
+                self.propose_of_primary(now, slot, additions, proposals);
+            }
+        }
+    }
+
+    /// Whether `slot` is in a state to ask something of the metadata; [`Replicas::wake`] follows each change to one.
+    pub(super) fn may_propose(&self, slot: Slot) -> bool {
+        let replica = self.replica(slot);
+        if replica.is_void {
+            return self.view.map.slot(slot).isr.contains(&self.view.me);
+        }
+        let Some(primary) = &replica.primary else { return false };
+        let config = self.view.map.slot(slot);
+        let is_newcomer = |follower: &Follower| {
+            follower.is_synced && config.stint_of(follower.member) == Some(follower.stint)
+        };
+        matches!(replica.role, Role::Primary(Phase::Quiesce(_)))
+            || !primary.gave_up.is_empty()
+            || matches!(primary.want, Some((_, Want::Remove { .. })))
+            || !primary.pending_add.is_empty()
+            || primary.followers.iter().any(is_newcomer)
+            || self.paces.has_slow() && replica.tail.has_waiting()
+    }
+
+    /// Adds what the primary of `slot` asks of the metadata.
+    fn propose_of_primary(
+        &mut self,
+        now: Instant,
+        slot: Slot,
+        additions: Additions,
+        proposals: &mut Proposals,
+    ) {
+        let map = self.map();
+        let config = map.slot(slot);
+        let replicas = usize::from(self.view.map.settings.replicas);
+        let replica = self.replica(slot);
+        let Some(primary) = &replica.primary else { return };
+        let last = replica.tail.last().seq;
+        let mut propose = |proposal| proposals.entry(proposal).or_default().insert(slot);
+        if let Role::Primary(Phase::Quiesce(to)) = replica.role
+            && replica.commit == last
+            && config.isr.contains(&to)
+        {
+            propose(Proposal::HandOver { to });
+        }
+        for victim in primary.gave_up.iter().filter(|member| config.isr.contains(member)) {
+            mark("removal.gave-up");
+            propose(Proposal::Remove { victim: *victim });
+        }
+        let is_slow = |member: &&Member| self.paces.is_slow(now, **member);
+        if config.isr.len() > COPIES_WITHOUT_SLOW
+            && replica.tail.has_waiting()
+            && let Some(&victim) = config.isr.iter().find(is_slow)
+        {
+            mark("removal.slow");
+            propose(Proposal::Remove { victim });
+        }
+        if let Some((ver, Want::Remove { victim })) = primary.want
+            && ver == config.ver
+            && config.isr.contains(&victim)
+            && victim != self.view.me
+            // Where fewer nodes than that take data, who leaves is not kept for the number's sake.
+            && config.isr.len() > replicas.min(map.takers().max(1))
+        {
+            mark("removal.planned");
+            propose(Proposal::Remove { victim });
+        }
+        if replica.role != Role::Primary(Phase::Serving) {
+            return;
+        }
+        let leases = Arc::clone(&self.view.leases);
+        let ready: Vec<(Member, MapIdx)> = primary
+            .followers
+            .iter()
+            .filter(|follower| follower.is_synced && follower.matched == last)
+            .filter(|follower| config.stint_of(follower.member) == Some(follower.stint))
+            .filter(|follower| now < leases.held_until(follower.member))
+            .map(|follower| (follower.member, follower.stint))
+            .collect();
+        let pending = primary.pending_add.clone();
+        // Proposed once, it is required until the configuration changes, whether it has everything again or not.
+        let again = config.filling.iter().filter(|filling| pending.contains(&filling.member));
+        let again: Vec<_> = again.map(|filling| (filling.member, filling.stint)).collect();
+        let Some(primary) = &mut self.replica_mut(slot).primary else { return };
+        for (who, stint) in ready.into_iter().chain(again) {
+            if !primary.pending_add.contains(&who) && primary.pending_add.try_push(who).is_err() {
+                continue;
+            }
+            if additions == Additions::Proposed {
+                proposals.entry(Proposal::Add { who, stint }).or_default().insert(slot);
+            }
+        }
+        self.note_needs(slot);
+    }
+}
