@@ -105,11 +105,17 @@ pub struct EffectBuffer {
 
 impl Default for EffectBuffer {
     fn default() -> Self {
-        Self { shell: Arc::default(), bytes: Vec::with_capacity(LEN_USUAL) }
+        Self::with_capacity(LEN_USUAL)
     }
 }
 
 impl EffectBuffer {
+    /// A new one with room for `len` bytes.
+    #[must_use]
+    pub fn with_capacity(len: usize) -> Self {
+        Self { shell: Arc::default(), bytes: Vec::with_capacity(len) }
+    }
+
     /// What was written.
     ///
     /// # Panics

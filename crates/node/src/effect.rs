@@ -12,9 +12,10 @@
 //!         | 5 namespace hash number end ttl                              somebody has the lease to fill the key of this hash
 //!         | 6 namespace key                                              the entry is gone: its time was over, or room was needed
 //!         | 7 namespace lengths version key value                        as 1, of kind 0 and without flags, deadlines and type
+//!         | 8 namespace entries                                          what follows is a part of so many entries, in the order of their hashes
 //! ```
 //!
-//! The numbers of the last one, which most are, have fixed lengths: 2 bytes, 2 (key), 4 (value) and 8, little-endian.
+//! The numbers of 7, which most are, have fixed lengths: 2 bytes, 2 (key), 4 (value) and 8, little-endian.
 
 #[cfg(test)]
 mod tests;
@@ -44,7 +45,10 @@ const CLEAR: u8 = 4;
 const LEASE: u8 = 5;
 const REMOVE: u8 = 6;
 const PUT_PLAIN: u8 = 7;
+const RESERVE: u8 = 8;
 
+/// Room is made for so many changes once an operation has a second one.
+const PART_CHANGES_USUAL: usize = 63;
 /// The bytes of a plain put before its key.
 const PLAIN_LEN: usize = 17;
 
@@ -63,7 +67,18 @@ impl Writer {
         Self::on(EffectBuffer::default(), clock)
     }
 
-    /// The same in a buffer that was used before.
+    /// A part of about `len` bytes of a transfer, of a slot that has so many `entries` in `namespace`.
+    pub(crate) fn of_part(
+        clock: UnixTime,
+        (namespace, entries): (NamespaceId, u64),
+        len: usize,
+    ) -> Self {
+        let mut writer = Self::on(EffectBuffer::with_capacity(len), clock);
+        writer.reserve(namespace, entries);
+        writer
+    }
+
+    /// An operation without changes, in a buffer that was used before.
     pub(crate) fn on(mut buffer: EffectBuffer, clock: UnixTime) -> Self {
         buffer.bytes.extend_from_slice(&clock.as_millis().to_le_bytes());
         Self { start: buffer.bytes.len(), buffer }
@@ -129,6 +144,12 @@ impl Writer {
         grant.end.as_millis().encode(&mut self.buffer.bytes);
         let millis = |ttl: Duration| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         grant.ttl.map(millis).encode(&mut self.buffer.bytes);
+    }
+
+    /// Says of how many `entries` those that follow are a part.
+    pub(crate) fn reserve(&mut self, namespace: NamespaceId, entries: u64) {
+        self.begin(RESERVE, namespace);
+        entries.encode(&mut self.buffer.bytes);
     }
 
     /// Takes an entry as it is.
@@ -284,6 +305,13 @@ pub enum Effect<'a> {
         /// Where.
         namespace: NamespaceId,
     },
+    /// The entries that follow are a part of a transfer. It changes nothing but the size of the slot's table.
+    Reserve {
+        /// Where.
+        namespace: NamespaceId,
+        /// How many entries the slot has there at its primary.
+        entries: u64,
+    },
 }
 
 impl Effect<'_> {
@@ -295,7 +323,7 @@ impl Effect<'_> {
             | Self::Touch { key, .. }
             | Self::Delete { key, .. }
             | Self::Remove { key, .. } => Some(key),
-            Self::Clear { .. } | Self::Lease { .. } => None,
+            Self::Clear { .. } | Self::Lease { .. } | Self::Reserve { .. } => None,
         }
     }
 }
@@ -313,6 +341,9 @@ pub fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
     let clock = UnixTime(u64::from_le_bytes(reader.array()?));
     let mut effects = Effects::new();
     while !reader.is_empty() {
+        if effects.len() == 1 {
+            effects.reserve(PART_CHANGES_USUAL);
+        }
         effects.push(effect(&mut reader)?);
     }
     Ok((clock, effects))
@@ -416,6 +447,7 @@ fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
         },
         DELETE => Effect::Delete { namespace, key: bytes(reader, "key", KEY_LEN_MAX)? },
         REMOVE => Effect::Remove { namespace, key: bytes(reader, "key", KEY_LEN_MAX)? },
+        RESERVE => Effect::Reserve { namespace, entries: u64::decode(reader)? },
         CLEAR => Effect::Clear { namespace },
         LEASE => Effect::Lease {
             namespace,

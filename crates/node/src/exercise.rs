@@ -63,6 +63,7 @@ pub fn effects(bytes: &[u8]) -> bool {
     for effect in &effects {
         let own_type: OwnContentType;
         match *effect {
+            Effect::Reserve { namespace, entries } => writer.reserve(namespace, entries),
             Effect::Put {
                 namespace,
                 key,

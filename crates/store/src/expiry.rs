@@ -1,5 +1,6 @@
 //! Reclaiming: expired segments, dead space, cleared tables, and the end of a space.
 
+use ringhold_types::prefetch::prefetch;
 use ringhold_types::time::UnixTime;
 
 use crate::entry::Log;
@@ -7,7 +8,7 @@ use crate::evict::{DEAD_PART, Mode};
 use crate::item::{self, Item};
 use crate::segment::{Queue, State};
 use crate::space::{Common, Space, Work};
-use crate::table::Location;
+use crate::table::{Location, Word};
 
 /// A segment of which all expires within so many milliseconds is left until then: nothing of it has to be moved.
 const SWEEP_WAIT_MS: u64 = 1000;
@@ -20,6 +21,9 @@ const COUNTED_MAX: usize = 256 * 1024;
 
 /// How many segments' bookkeeping a tick looks at before the shard's clients are served again.
 const SEGS_SWEPT: usize = 256;
+
+/// So many items of a cleared table are on their way from memory at a time.
+const FETCHED_AHEAD: usize = 16;
 
 /// What one tick may still do, over all spaces of its shard.
 #[derive(Clone, Copy, Debug)]
@@ -234,18 +238,21 @@ impl Space {
         {
             let next = {
                 let mut words = detached.table.iter(detached.from).peekable();
+                let mut ahead = detached.table.iter(detached.from);
+                ahead.by_ref().take(FETCHED_AHEAD).for_each(|word| self.fetch_head(word));
                 let mut last = None;
                 while let Some(word) =
                     words.next_if(|word| handled < max_items || last == Some(word.fragment()))
                 {
                     last = Some(word.fragment());
                     handled += 1;
+                    ahead.next().into_iter().for_each(|word| self.fetch_head(word));
                     let seg = &self.segs[word.location().seg()];
                     if seg.born <= detached.at && seg.state != State::Hole {
                         self.kill(common, word.location());
                     }
                 }
-                words.next().map(crate::table::Word::fragment)
+                words.next().map(Word::fragment)
             };
             if let Some(from) = next {
                 detached.from = from;
@@ -256,6 +263,12 @@ impl Space {
             }
         }
         handled
+    }
+
+    /// Has the processor fetch the header of the item that `word` pointed to, if its segment is still there.
+    fn fetch_head(&self, word: Word) {
+        let location = word.location();
+        self.bufs[location.seg()].get(location.offset()).into_iter().for_each(prefetch);
     }
 
     /// Gives everything back to the budget.

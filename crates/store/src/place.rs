@@ -31,6 +31,16 @@ impl Space {
         true
     }
 
+    /// Makes the part of `at` as large as it is in a table of so many `entries`, as far as memory is free.
+    pub(crate) fn reserve_table(&mut self, common: &mut Common, at: KeyHash, entries: u64) {
+        let table_idx = common.table_idx(at.slot);
+        while let Some(plan) = self.tables[table_idx].plan_reserve(at.fragment(), entries)
+            && common.take(plan.charge(), Purse::Common)
+        {
+            self.rebuild(common, table_idx, plan);
+        }
+    }
+
     /// Makes the table smaller if it is far too large, the call's work and memory allow; an empty one takes no memory.
     pub(crate) fn shrink_table(&mut self, common: &mut Common, table_idx: usize, fragment: u32) {
         let table = &mut self.tables[table_idx];

@@ -20,8 +20,8 @@ use alloc::vec::Vec;
 use core::mem;
 
 use crate::hash::FRAGMENT_BITS;
-use part::Part;
 pub(crate) use part::Run;
+use part::{PART_LEN_MAX, Part};
 
 const FREQ_SHIFT: u32 = 36;
 const LOCATION_MASK: u64 = (1 << FREQ_SHIFT) - 1;
@@ -122,6 +122,8 @@ struct Split {
 /// The index of a word: its place, and above it the number of its part.
 const PLACE_BITS: u32 = 20;
 const PLACE_MASK: usize = (1 << PLACE_BITS) - 1;
+/// The most words that room is made for ahead: as many as there are fragments.
+const RESERVED_MAX: u64 = 1 << FRAGMENT_BITS;
 /// A split table of fewer words becomes one part again.
 const MERGE_LEN: usize = 4096;
 /// Bytes charged for a split table beside its parts' arrays: the most that its lists take.
@@ -318,6 +320,23 @@ impl Table {
         if let Some(plan) = part.plan_growth(fragment) {
             return Plan { fragment, charge: plan.charge(), shape: Shape::Part(plan) };
         }
+        self.plan_split(fragment)
+    }
+
+    /// The next step towards the size that the part of `fragment` has in a table of `len` words; `None`: it has it.
+    pub(crate) fn plan_reserve(&self, fragment: u32, len: u64) -> Option<Plan> {
+        let (_, part) = self.part(fragment);
+        match u32::try_from(len.min(RESERVED_MAX) >> part.depth()) {
+            Ok(own @ ..=PART_LEN_MAX) => {
+                let plan = part.plan_reserve(own)?;
+                Some(Plan { fragment, charge: plan.charge(), shape: Shape::Part(plan) })
+            }
+            _ => Some(self.plan_split(fragment)),
+        }
+    }
+
+    fn plan_split(&self, fragment: u32) -> Plan {
+        let (_, part) = self.part(fragment);
         let depth = part.depth() + 1;
         let words: Vec<Word> = part.iter(0).collect();
         let bit = 1 << (FRAGMENT_BITS - depth);

@@ -14,6 +14,7 @@ use super::strings::bulk_of;
 use super::{Call, Done, Failure};
 use crate::args::Args;
 use crate::cells::{Cells, with_room};
+use crate::content_types;
 use crate::session::queue::Queue;
 use crate::shard_cell::Key;
 use crate::state::NodeState;
@@ -49,6 +50,7 @@ impl Header {
     fn is_valid(&self) -> bool {
         self.kind <= KIND_MAX
             && self.content_type.len() <= ContentType::TEXT_LEN_MAX
+            && content_types::is_text(&self.content_type)
             && self.soft_ms.max(self.hard_ms) <= Some(DEADLINE_MAX_MILLIS)
     }
 }

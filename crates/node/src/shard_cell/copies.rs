@@ -581,6 +581,7 @@ impl Copies<'_, '_> {
                 self.log.leases.end_slot(namespace, slot);
                 return true;
             }
+            Effect::Reserve { .. } => return true,
             Effect::Lease { namespace, hash, grant } => {
                 // Without room for it here it will have ended when this member takes over: who fills asks again.
                 self.log.leases.keep((namespace, KeyHash { slot, hash }), grant);
@@ -606,7 +607,8 @@ impl Copies<'_, '_> {
             Effect::Delete { .. }
             | Effect::Remove { .. }
             | Effect::Clear { .. }
-            | Effect::Lease { .. } => Decision::Delete,
+            | Effect::Lease { .. }
+            | Effect::Reserve { .. } => Decision::Delete,
         };
         self.shard.update(namespace, key, at, clock, self.log, |_| decision).is_ok()
     }
@@ -639,6 +641,9 @@ impl SlotStore for Copies<'_, '_> {
         let is_here = |key: &[u8]| Slot::of_key(key) == slot;
         if !changes.iter().all(|change| change.key().is_none_or(is_here)) {
             return Err(Refused::Malformed);
+        }
+        if let [Effect::Reserve { namespace, entries }, Effect::Put { key, .. }, ..] = changes[..] {
+            self.shard.reserve(namespace, KeyHash { slot, hash: self.log.seed.hash(key) }, entries);
         }
         let need = self.need_of(slot, &changes, effect.len());
         if need > 0 && !self.shard.has_room_for_copies(slot, need) {
@@ -696,14 +701,16 @@ impl SlotStore for Copies<'_, '_> {
         };
         let from = if namespace == first { from } else { 0 };
         // Some go together, since there are millions; few, since whoever gets them needs room for all of them at once.
-        let mut writer = Writer::new(clock);
+        let all = (namespace, self.shard.slot_stats(namespace, slot).entries);
+        let mut part = None;
         let next = self.shard.scan(namespace, slot, from, SCAN_STEP_LEN, clock, |entry| {
+            let writer = part.get_or_insert_with(|| Writer::of_part(clock, all, 2 * PART_LEN));
             writer.entry(namespace, &entry, self.content_types);
-            if writer.len() >= PART_LEN {
-                emit(mem::replace(&mut writer, Writer::new(clock)).finish());
+            if let Some(writer) = part.take_if(|writer| writer.len() >= PART_LEN) {
+                emit(writer.finish());
             }
         });
-        if !writer.is_empty() {
+        if let Some(writer) = part {
             emit(writer.finish());
         }
         match next {

@@ -33,6 +33,8 @@ use crate::settings::MEMORY_MIN;
 const BODY_LEN_MAX: usize = 64 * 1024;
 /// Between two looks at a map that does not change.
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
+/// While copies are made, what is left is counted so often: it takes a look at every slot, and there is a new map all the time.
+const COUNT_PERIOD: Duration = Duration::from_millis(500);
 /// A command that the map does not show is sent again after so many looks.
 const LOOKS_PER_COMMAND: usize = 4;
 /// A node that nobody needs any more has so long to end in order.
@@ -326,6 +328,8 @@ impl State {
                 return true;
             }
             self.look_again(&view.map).await;
+            let is_copied = |map: &Map| map.configs().all(|(config, _)| config.filling.is_empty());
+            drop(tokio::time::timeout(COUNT_PERIOD, self.shared.board.await_map(is_copied)).await);
         }
     }
 

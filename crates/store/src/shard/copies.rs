@@ -18,6 +18,8 @@ use crate::table::{Location, Word};
 
 /// More than an entry takes beside what travels of it: its header, its word, the bookkeeping of a large value.
 const COPY_OVERHEAD: u64 = 256;
+/// Less than any entry takes with its word, in bytes.
+const ENTRY_LEN_MIN: u64 = 20;
 /// An entry that was used so often of late is not given up for another member's sake.
 const USED_MIN: u8 = 2;
 
@@ -51,6 +53,16 @@ impl Shard {
         // large again.
         let rest = 3 * tables.sum::<u64>() + 2 * self.common.seg_bytes();
         entries.saturating_mul(2).saturating_add(rest)
+    }
+
+    /// Gives the table of a slot, around the hash of `at`, the size that it needs for so many `entries` in all, if memory is free
+    /// for that. To be called before each few entries that come in the order of a scan: in a table that grew with them they would all
+    /// have their homes at its beginning, and filling it would take quadratic time.
+    pub fn reserve(&mut self, ns: NamespaceId, at: KeyHash, entries: u64) {
+        let Some(space) = self.spaces.iter_mut().find(|space| space.ns == ns) else { return };
+        // Another member has said it: no more than could ever be here.
+        let entries = entries.min(self.common.budget.limit() / ENTRY_LEN_MIN);
+        space.reserve_table(&mut self.common, at, entries);
     }
 
     /// What the first entry of a namespace takes beside it: 0 when it has some here, `u64::MAX` when there are too many.

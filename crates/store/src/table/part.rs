@@ -68,6 +68,8 @@ pub(super) struct Part {
 
 /// A part has at most so many places, the tail aside: no rebuild moves more words (G5 of the design).
 pub(super) const PART_CAP_MAX: u32 = 32 * 1024;
+/// The most words of a part with so many places.
+pub(super) const PART_LEN_MAX: u32 = PART_CAP_MAX / 8 * 7;
 const LEN_BITS: u32 = 24;
 
 impl Part {
@@ -180,6 +182,15 @@ impl Part {
         }
         let may_grow = cap <= PART_CAP_MAX || self.depth() >= DEPTH_MAX;
         may_grow.then(|| self.plan(cap, Some(fragment)))
+    }
+
+    /// The plan of a part that has room for `len` words, [`PART_LEN_MAX`] at most; `None`: this one has.
+    pub(super) fn plan_reserve(&self, len: u32) -> Option<Plan> {
+        let mut cap = self.cap.max(2);
+        while len > if cap <= DENSE_CAP { cap } else { cap * 7 / 8 } {
+            cap = cap_after(cap);
+        }
+        (cap > self.cap).then(|| self.plan(cap, None))
     }
 
     /// The plan of a part of these words in order, with room to grow.

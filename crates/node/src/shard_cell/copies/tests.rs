@@ -379,11 +379,11 @@ fn view_of(map: &Map, me: Member) -> Arc<View> {
 fn exchange(now: Now, first: &mut ShardCell, (second, other): (&mut ShardCell, Member)) {
     for (to, message) in mem::take(first.outbox().expect("it has copies")).messages {
         assert_eq!(to, other);
-        second.receive(now, FOUNDER, (&message, &Probe::NONE));
+        second.receive(now, FOUNDER, [(&message, &Probe::NONE)].into_iter());
     }
     for (to, message) in mem::take(second.outbox().expect("it has copies")).messages {
         assert_eq!(to, FOUNDER);
-        first.receive(now, other, (&message, &Probe::NONE));
+        first.receive(now, other, [(&message, &Probe::NONE)].into_iter());
     }
 }
 
