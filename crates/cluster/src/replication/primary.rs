@@ -146,6 +146,8 @@ impl Replicas {
                     .stint_of(follower.member)
                     .is_some_and(|stint| follower.stint == stint || without(Rule::Stints))
         });
+        // One follower is kept in place again; in the memory that two have needed it would be a cache miss for each write.
+        primary.followers.shrink_to_fit();
         if let Role::Primary(Phase::Quiesce(to)) = replica.role
             && !config.isr.contains(&to)
         {
