@@ -2,6 +2,7 @@
 
 mod bounds;
 mod faults;
+mod filling;
 mod large;
 mod limit;
 mod model;
