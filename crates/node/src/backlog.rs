@@ -269,9 +269,9 @@ impl Backlog {
         self.has_asked() && self.others().any(|parts| parts.are_ahead(slots))
     }
 
-    /// Whether a request is with several members, or goes on in rounds: what follows it waits.
+    /// Whether a request on several slots is with other members, or one goes on in rounds: what follows it waits.
     pub(crate) fn is_spread(&self) -> bool {
-        self.has_asked() && self.others().any(|parts| parts.are_several() || parts.are_round())
+        self.has_asked() && self.others().any(Parts::are_spread)
     }
 
     /// Makes room for so many replies more, and so many bytes of them.
@@ -494,12 +494,10 @@ impl Backlog {
             let own = left..left + reply.len;
             left = own.end;
             match (reply.fault, waits) {
-                (fault, Waits::Others(parts)) => {
+                // Each part knows what it means that its time is over.
+                (_, Waits::Others(parts)) => {
                     self.asked -= 1;
-                    match fault {
-                        Some(fault) => words.fault(fault, is_head, out),
-                        None => parts.answer_client(words, is_head, out),
-                    }
+                    parts.answer_client(words, is_head, out);
                 }
                 (Some(fault), _) => words.fault(fault, is_head, out),
                 (None, Waits::Turn | Waits::Commits { .. } | Waits::Writes { .. }) => {

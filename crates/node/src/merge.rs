@@ -32,6 +32,44 @@ pub(crate) enum Merge {
     Any,
     /// The replies of several commands in a list, each of so many parts.
     Each(Vec<(Self, usize)>),
+    /// As the inner one, of parts that write: an error of one does not say that nothing was done.
+    Written(Box<Self>),
+}
+
+/// How far the writes of a command have come.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Tally {
+    pub(crate) done: usize,
+    pub(crate) in_doubt: usize,
+    pub(crate) all: usize,
+}
+
+impl Tally {
+    /// The error of a command that stops here.
+    pub(crate) fn text(self, cause: &str) -> String {
+        let Self { done, in_doubt, all } = self;
+        format!("INDOUBT {done} of {all} parts were done, {in_doubt} in doubt: {cause}")
+    }
+}
+
+fn is_error(answer: &[u8]) -> bool {
+    matches!(answer.first(), Some(b'-' | b'!'))
+}
+
+/// Appends the error of a write whose parts have these answers, if it is neither done nor undone; whether it is so.
+pub(crate) fn tell_doubt(answers: &[Vec<u8>], out: &mut Vec<u8>) -> bool {
+    let Some(error) = answers.iter().find(|answer| is_error(answer)) else { return false };
+    let done = answers.iter().filter(|answer| !is_error(answer)).count();
+    let in_doubt = answers.iter().filter(|answer| answer.starts_with(b"-INDOUBT")).count();
+    if done + in_doubt == 0 {
+        return false;
+    }
+    // Its code alone: the rest may say that nothing was done.
+    let code = error[1..].split(u8::is_ascii_whitespace).next().unwrap_or_default();
+    let cause = format!("a part was answered with {}", code.escape_ascii());
+    let tally = Tally { done, in_doubt, all: answers.len() };
+    Encoder::new(out, Protocol::Two).error(&tally.text(&cause));
+    true
 }
 
 /// Answers of other members: whoever made them has held them against its limits.
@@ -72,12 +110,15 @@ pub(crate) fn merge(how: &Merge, answers: Vec<Vec<u8>>, protocol: Protocol, out:
         }
         return;
     }
-    let is_error = |answer: &&Vec<u8>| matches!(answer.first(), Some(b'-' | b'!'));
-    if let Some(error) = answers.iter().find(is_error) {
+    if matches!(how, Merge::Written(_)) && tell_doubt(&answers, out) {
+        return;
+    }
+    if let Some(error) = answers.iter().find(|answer| is_error(answer)) {
         return out.extend_from_slice(error);
     }
     match how {
         Merge::One | Merge::Each(_) => {}
+        Merge::Written(how) => merge(how, answers, protocol, out),
         Merge::Last => {
             let last = answers.last().and_then(|answer| replies(answer).pop());
             out.extend_from_slice(last.unwrap_or_default());

@@ -21,6 +21,7 @@ use ringhold_wire::resp::table::CommandId;
 
 use crate::args::Args;
 use crate::execute::Failure;
+use crate::merge::Tally;
 use crate::session::resp::RespSession;
 use crate::spread::{self, words_of};
 
@@ -67,6 +68,13 @@ pub(crate) enum Next {
     Round(Vec<Request>),
     /// It is over, and this is the client's reply.
     Reply(Vec<u8>),
+}
+
+impl Next {
+    /// The reply of a command that stops after it has come so far.
+    fn in_doubt(tally: Tally, cause: &str) -> Self {
+        Self::Reply(error(&tally.text(cause)))
+    }
 }
 
 /// A command between two rounds.
@@ -183,22 +191,5 @@ impl Failed {
             return "a write was not acknowledged".into();
         }
         format!("a write was refused ({})", self.text.split(' ').next().unwrap_or_default())
-    }
-}
-
-/// How far the writes of a command have come.
-#[derive(Clone, Copy, Debug)]
-struct Tally {
-    done: usize,
-    in_doubt: usize,
-    all: usize,
-}
-
-impl Tally {
-    /// The reply of a command that stops here.
-    fn reply(self, cause: &str) -> Next {
-        let Self { done, in_doubt, all } = self;
-        let text = format!("INDOUBT {done} of {all} parts were done, {in_doubt} in doubt: {cause}");
-        Next::Reply(error(&text))
     }
 }

@@ -128,7 +128,9 @@ pub(crate) fn split(
         CommandId::Scan => (Merge::Pages(seed), &b"*2\r\n$1\r\n0\r\n*0\r\n"[..]),
         CommandId::Keys | CommandId::Cluster => (Merge::Concatenate, &b"*0\r\n"[..]),
         CommandId::RandomKey => (Merge::Any, &b"$-1\r\n"[..]),
-        CommandId::FlushDb | CommandId::FlushAll => (Merge::AllOk, &b"+OK\r\n"[..]),
+        CommandId::FlushDb | CommandId::FlushAll => {
+            (Merge::Written(Merge::AllOk.into()), &b"+OK\r\n"[..])
+        }
         CommandId::HotKeys if args.is(1, "get") => (Merge::Concatenate, &b"$-1\r\n"[..]),
         CommandId::HotKeys if args.is(1, "stop") || args.is(1, "help") => {
             (Merge::Any, &b"$-1\r\n"[..])
@@ -154,10 +156,9 @@ fn split_by_keys(
     }
     let (step, how) = match id {
         CommandId::MGet => (1, None),
-        CommandId::MSet => (2, Some(Merge::AllOk)),
-        CommandId::Del | CommandId::Unlink | CommandId::Exists | CommandId::Touch => {
-            (1, Some(Merge::Sum))
-        }
+        CommandId::MSet => (2, Some(Merge::Written(Merge::AllOk.into()))),
+        CommandId::Del | CommandId::Unlink => (1, Some(Merge::Written(Merge::Sum.into()))),
+        CommandId::Exists | CommandId::Touch => (1, Some(Merge::Sum)),
         other => {
             return Err(Failure::owned(format!(
                 "ERR in a transaction on several nodes the keys of '{}' need one slot: give them a hash tag, as in \

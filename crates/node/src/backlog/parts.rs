@@ -20,7 +20,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::{Fault, HOLD, RETRY_EVERY, Words};
 use crate::forward::{Outcome, set_map, set_ticket, ticket_after, ticket_of};
-use crate::merge::{Merge, merge};
+use crate::merge::{Merge, merge, tell_doubt};
 use crate::output::Output;
 use crate::procedure::Procedure;
 
@@ -84,6 +84,26 @@ impl Part {
         let after =
             if let State::Sent(.., at) = self.state { at.after(RETRY_EVERY) } else { Instant(0) };
         self.state = State::Unsent(idx, after);
+    }
+
+    /// Why it has no answer, if it is waited for no longer.
+    fn fault(&self) -> Option<Fault> {
+        match self.state {
+            State::Answered(_) => None,
+            State::Failed(fault) => Some(fault),
+            State::Sent(..) if self.is_write => Some(Fault::InDoubt),
+            State::Sent(..) | State::Unsent(..) => Some(Fault::NotServed),
+        }
+    }
+
+    /// Its answer, or the error that says why it has none.
+    fn into_answer(self, words: &impl Words) -> Vec<u8> {
+        if let State::Answered(bytes) = self.state {
+            return bytes;
+        }
+        let mut out = Output::default();
+        self.fault().into_iter().for_each(|fault| words.fault(fault, false, &mut out));
+        out.bytes
     }
 
     /// What it was sent for may have been done or not.
@@ -168,12 +188,14 @@ pub(crate) struct Parts {
     tickets: usize,
     /// Who takes the answers instead of the client, if the parts are a round.
     running: Option<Box<Running>>,
+    /// Whether the request touches more than one slot: the routes of its parts need not name all of them.
+    pub(crate) is_wide: bool,
 }
 
 impl Parts {
     pub(crate) fn new(parts: Vec<Part>, merge: Merge) -> Self {
         let tickets = parts.len() + newcomers_max(&parts, &merge);
-        Self { parts, merge, by: MapIdx(0), tickets, running: None }
+        Self { parts, merge, by: MapIdx(0), tickets, running: None, is_wide: false }
     }
 
     /// A round of a procedure.
@@ -188,18 +210,7 @@ impl Parts {
 
     /// The procedure of a round, and each part's answer or the error that says why it has none.
     pub(crate) fn into_answers(self, words: &impl Words) -> Option<(Box<Running>, Vec<Vec<u8>>)> {
-        let answer = |part: Part| {
-            let fault = match part.state {
-                State::Answered(bytes) => return bytes,
-                State::Failed(fault) => fault,
-                State::Sent(..) if part.is_write => Fault::InDoubt,
-                State::Sent(..) | State::Unsent(..) => Fault::NotServed,
-            };
-            let mut out = Output::default();
-            words.fault(fault, false, &mut out);
-            out.bytes
-        };
-        Some((self.running?, self.parts.into_iter().map(answer).collect()))
+        Some((self.running?, self.parts.into_iter().map(|part| part.into_answer(words)).collect()))
     }
 
     /// Gives each part its ticket: `first` and those after it, as many as [`Parts::tickets`].
@@ -221,9 +232,9 @@ impl Parts {
         parts
     }
 
-    /// Whether several members are asked.
-    pub(super) fn are_several(&self) -> bool {
-        self.parts.len() > 1
+    /// Whether all that follows them on their connection has to wait.
+    pub(super) fn are_spread(&self) -> bool {
+        self.parts.len() > 1 || self.is_wide || self.are_round()
     }
 
     /// The bytes that are kept to be sent again, or for later rounds.
@@ -364,26 +375,12 @@ impl Parts {
 
     /// Appends the one reply that the answers make.
     pub(super) fn answer_client(self, words: &impl Words, is_head: bool, out: &mut Output) {
-        let (mut answers, mut fault, mut is_any_done) = (Vec::new(), None, false);
-        for part in self.parts {
-            match part.state {
-                State::Answered(bytes) => {
-                    is_any_done |= part.is_write;
-                    answers.push(bytes);
-                }
-                State::Failed(Fault::InDoubt) => fault = Some(Fault::InDoubt),
-                State::Failed(Fault::Down) => fault = fault.or(Some(Fault::Down)),
-                State::Failed(Fault::NotServed | Fault::TooFewCopies)
-                | State::Unsent(..)
-                | State::Sent(..) => {
-                    fault = fault.or(Some(Fault::NotServed));
-                }
-            }
-        }
+        let fault = self.parts.iter().find_map(Part::fault);
+        let is_divided_write = self.parts.len() > 1 && self.are_writes();
+        let answers: Vec<_> = self.parts.into_iter().map(|part| part.into_answer(words)).collect();
         match fault {
             None => merge(&self.merge, answers, words.protocol(), &mut out.bytes),
-            // Some parts were done and others were not.
-            Some(_) if is_any_done => words.fault(Fault::InDoubt, is_head, out),
+            Some(_) if is_divided_write && tell_doubt(&answers, &mut out.bytes) => {}
             Some(fault) => words.fault(fault, is_head, out),
         }
     }

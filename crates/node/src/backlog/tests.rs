@@ -22,7 +22,7 @@ impl Words for Plain {
     }
 
     fn fault(&self, fault: Fault, _is_head: bool, out: &mut Output) {
-        let word: &[u8] = if fault == Fault::InDoubt { b"doubt;" } else { b"refused;" };
+        let word: &[u8] = if fault == Fault::InDoubt { b"-INDOUBT ;" } else { b"-TRYAGAIN ;" };
         out.bytes.extend_from_slice(word);
     }
 }
@@ -130,14 +130,14 @@ fn of_writes_that_came_together_each_has_its_own_end() {
     assert_eq!(world.backlog.release(0, Release::Done), Progress::Nothing);
     assert_eq!(world.backlog.release(1, Release::InDoubt), Progress::All);
     assert_eq!(world.backlog.release(u32::MAX, Release::NotExecuted), Progress::All);
-    world.leaves("refused;b;doubt;");
+    world.leaves("-TRYAGAIN ;b;-INDOUBT ;");
     assert_eq!(world.backlog.release(2, Release::Done), Progress::All);
     world.leaves("d;");
     writes(&mut world, 3, &["a;", "b;", "c;"]);
     assert_eq!(world.backlog.release(4, Release::Done), Progress::Nothing);
     world.now = world.now.after(ACK_TIMEOUT);
     world.look();
-    world.leaves("doubt;b;doubt;");
+    world.leaves("-INDOUBT ;b;-INDOUBT ;");
     assert!(world.backlog.is_empty());
 }
 
@@ -165,11 +165,11 @@ fn what_may_have_been_done_is_never_called_undone() {
     assert_eq!(world.sent, 1);
     assert_eq!(world.backlog.release(0, Release::InDoubt), Progress::All);
     assert!(world.backlog.lose(FOUNDER), "its connection has ended");
-    world.leaves("doubt;doubt;");
+    world.leaves("-INDOUBT ;-INDOUBT ;");
     world.push(2, commits(1, true), "b;");
     world.now = world.now.after(ACK_TIMEOUT);
     world.look();
-    world.leaves("doubt;");
+    world.leaves("-INDOUBT ;");
 }
 
 #[test]
@@ -203,7 +203,7 @@ fn a_request_is_not_sent_before_the_map_that_it_needs() {
     assert!(world.backlog.was_not_sent(0));
     world.now = world.now.after(HOLD);
     world.look();
-    world.leaves("refused;");
+    world.leaves("-TRYAGAIN ;");
 }
 
 #[test]
@@ -247,14 +247,31 @@ fn what_was_done_is_not_done_again_when_members_are_asked_anew() {
 
 #[test]
 fn a_command_that_was_done_in_part_is_in_doubt() {
-    let refused = Outcome::Done(b"-TRYAGAIN nothing was done\r\n");
-    for (first, told) in [(Outcome::Done(b"+OK\r\n"), "doubt;"), (refused, "refused;")] {
+    let (ok, again, full) = ("+OK\r\n", "-TRYAGAIN nothing was done\r\n", "-OOM no room\r\n");
+    let doubt = |done, open, code| {
+        format!(
+            "-INDOUBT {done} of 2 parts were done, {open} in doubt: a part was answered with {code}\r\n"
+        )
+    };
+    let cases = [
+        (&[ok, ok][..], ok.to_owned()),
+        (&[ok, again], doubt(1, 0, "TRYAGAIN")),
+        (&[full, ok], doubt(1, 0, "OOM")),
+        (&[ok], doubt(1, 1, "INDOUBT")),
+        (&[again], doubt(0, 1, "TRYAGAIN")),
+        (&[again, again], "-TRYAGAIN ;".to_owned()),
+        (&[full, full], full.to_owned()),
+    ];
+    for (answers, told) in cases {
         let mut world = World::new();
-        world.push(0, parts(&[Route::Slot(Slot::MIN); 2], Merge::AllOk), "");
+        world.push(0, parts(&[Route::Slot(Slot::MIN); 2], Merge::Written(Merge::AllOk.into())), "");
         world.look();
-        assert!(world.backlog.answer(0, MapIdx(0), first));
-        assert!(world.backlog.answer(1, MapIdx(0), refused));
-        world.leaves(told);
+        for (number, answer) in (0..).zip(answers) {
+            assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(answer.as_bytes())));
+        }
+        world.now = world.now.after(ACK_TIMEOUT);
+        world.look();
+        world.leaves(&told);
     }
 }
 

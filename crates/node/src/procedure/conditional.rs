@@ -14,10 +14,10 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::exec::Replies;
-use super::{Failed, Next, Procedure, Request, Tally};
+use super::{Failed, Next, Procedure, Request};
 use crate::args::Args;
 use crate::execute::Failure;
-use crate::merge::{head, replies};
+use crate::merge::{Tally, head, replies};
 use crate::session::resp::RespSession;
 
 /// When a part is executed.
@@ -124,9 +124,9 @@ impl Conditional {
         match failure {
             _ if is_declined && is_untouched => self.declined(),
             Some(failed) if is_untouched => failed.reply(),
-            Some(failed) => self.tally.reply(&failed.cause()),
+            Some(failed) => Next::in_doubt(self.tally, &failed.cause()),
             None if is_declined => {
-                self.tally.reply("a key was changed meanwhile and is left as it is")
+                Next::in_doubt(self.tally, "a key was changed meanwhile and is left as it is")
             }
             None => self.go_on(),
         }

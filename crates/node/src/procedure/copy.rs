@@ -17,10 +17,10 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{Failed, Next, Procedure, Request, Tally, error};
+use super::{Failed, Next, Procedure, Request, error};
 use crate::args::Args;
 use crate::execute::{Failure, copy_options};
-use crate::merge::{elements, head};
+use crate::merge::{Tally, elements, head};
 
 /// How often the target is tried; if others change it every time, the client is told to try again.
 const ATTEMPTS_MAX: u32 = 8;
@@ -100,8 +100,10 @@ impl Copying {
             }
             (State::Deleting, Some(Item::Integer(1))) if self.may_replace => reply(b"+OK\r\n"),
             (State::Deleting, Some(Item::Integer(1))) => reply(answer),
-            (State::Deleting, Some(Item::Integer(0))) => Tally { done: 1, in_doubt: 0, all: 2 }
-                .reply("the new key was written, but the old one had changed and is left as it is"),
+            (State::Deleting, Some(Item::Integer(0))) => Next::in_doubt(
+                Tally { done: 1, in_doubt: 0, all: 2 },
+                "the new key was written, but the old one had changed and is left as it is",
+            ),
             (State::Writing | State::Deleting, _) => self.fail(&Failed::of(answer)),
         }
     }
@@ -144,6 +146,6 @@ impl Copying {
             return failed.reply();
         }
         let all = if self.id == CommandId::Copy { 1 } else { 2 };
-        Tally { done, in_doubt, all }.reply(&failed.cause())
+        Next::in_doubt(Tally { done, in_doubt, all }, &failed.cause())
     }
 }

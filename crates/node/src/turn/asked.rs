@@ -79,8 +79,8 @@ impl Turn {
         match asked {
             Ok((parts, merge)) => {
                 session.held_since = None;
-                let first =
-                    self.ask(read.connection, session, (parts, merge, is_write), wants_loan);
+                let touched = Touched { scope, is_write };
+                let first = self.ask(read.connection, session, (parts, merge, touched), wants_loan);
                 if let Some(at) = self.requests[idx].key().filter(|_| wants_loan) {
                     self.borrowed.asked(at.hash, first, with.now.instant);
                 }
@@ -180,12 +180,13 @@ impl Turn {
         &mut self,
         connection: usize,
         session: &mut Session,
-        (parts, merge, is_write): (Vec<PartOf>, Merge, bool),
+        (parts, merge, Touched { scope, is_write }): (Vec<PartOf>, Merge, Touched<'_>),
         wants_loan: bool,
     ) -> Ticket {
         let spoken = Spoken::of(session);
         let part = |(to, bytes): PartOf| Part::new(spoken.frame(&bytes, wants_loan), to, is_write);
         let mut parts = Box::new(Parts::new(parts.into_iter().map(part).collect(), merge));
+        parts.is_wide = scope.slots().len() > 1;
         let first = self.take_tickets(parts.tickets());
         let first_ticket = ticket(self.worker, connection, first);
         parts.set_tickets(first_ticket);

@@ -105,7 +105,7 @@ impl Turn {
         (cells, node, now): (&'c C, &NodeState, Now),
         with: Option<With<'_, C>>,
     ) -> usize {
-        let (out_len_max, effort_max) = self.limits(node);
+        let (out_len_max, effort_max) = self.limits(session, node);
         let mut consumed = read.decoded;
         if session.has_wait() && !self.end_wait(session, node, now) {
             session.is_paused = true;
@@ -179,7 +179,11 @@ impl Turn {
     }
 
     /// The greatest length of the output, and the greatest effort, with which one more request of the next connection is executed.
-    fn limits(&self, node: &NodeState) -> (usize, u64) {
+    fn limits(&self, session: &Session, node: &NodeState) -> (usize, u64) {
+        if session.guest.is_some() {
+            // Its commands are one request, whose answer leaves whole: a transaction must come to its `EXEC`.
+            return (usize::MAX, u64::MAX);
+        }
         let answer_len_max = if node.held.is_full() { FREE_LEN_MAX } else { ANSWER_LEN_MAX };
         (self.output.bytes.len() + answer_len_max, self.effort.max(EFFORT_MAX))
     }

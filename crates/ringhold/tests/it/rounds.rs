@@ -176,3 +176,16 @@ fn a_round_that_nobody_serves_ends_its_command_with_what_was_done() {
     check(client, &format!("EXEC; INCR {own}"), &format!("{partly}; :6"));
     node.stop();
 }
+
+#[test]
+fn a_long_transaction_of_another_node_is_executed() {
+    const COUNT: usize = 40_000;
+    let nodes = trio();
+    let ([key], client) = (keys_of(&nodes[1]), &mut resp(&nodes[0]));
+    check(client, "MULTI", "+OK");
+    let commands = vec![format!("INCR {key}"); 1000].join("; ");
+    (0..COUNT / 1000).for_each(|_| check(client, &commands, &["+QUEUED"; 1000].join("; ")));
+    check(client, "EXEC", &format!("*{COUNT}"));
+    (1..=COUNT).for_each(|count| assert_eq!(client.line(), format!(":{count}")));
+    nodes.into_iter().for_each(Node::stop);
+}
