@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::command::Command;
+use ringhold_cluster::health::SlotCounts;
 use ringhold_cluster::map::{ClusterId, Founding};
 use ringhold_cluster::message::Message;
 use ringhold_cluster::meta::disk::{self, Header, Recovered};
@@ -29,8 +30,10 @@ use crate::shard_cell::ShardCell;
 
 /// The longest list whose memory is kept to be used again: a change of the map has thousands of slots say something.
 const SPARE_MAX: usize = 64;
-/// While slots are being moved, copies that are complete are added to them so often.
-const ADD_EVERY: Duration = Duration::from_millis(100);
+/// While slots that lack copies are being filled, those that are complete are added to them so often.
+const ADD_EVERY_DEGRADED: Duration = Duration::from_millis(100);
+/// The same while slots only move. Clients notice each new map, which all nodes work on at the same time.
+const ADD_EVERY: Duration = Duration::from_secs(1);
 
 /// The shards of a node, for who steps them one at a time.
 pub trait Steps {
@@ -257,6 +260,8 @@ pub struct Participant {
     is_transferring: bool,
     /// When copies that are complete were last added to their slots.
     added_at: Instant,
+    /// How often they are, by the map of this index.
+    add_every: (MapIdx, Duration),
     overdrawn: usize,
     /// The last call of another cluster, and the connection that it stands with.
     called: Option<(u64, Call)>,
@@ -294,6 +299,7 @@ impl Participant {
             transfer_shard: 0,
             is_transferring: false,
             added_at: Instant(0),
+            add_every: (MapIdx(0), ADD_EVERY),
             overdrawn: 0,
             called: None,
             spare: Vec::new(),
@@ -570,8 +576,7 @@ impl Participant {
         self.repeat_call(out);
         let as_of = self.core.view().map.idx;
         let mut proposals = Proposals::new();
-        // Each addition gives every node a new map: while there are more to come they are made together.
-        let additions = if self.is_transferring && now.instant.since(self.added_at) < ADD_EVERY {
+        let additions = if self.may_gather(now.instant) {
             Additions::Gathered
         } else {
             self.added_at = now.instant;
@@ -592,6 +597,20 @@ impl Participant {
         self.peers.tick(now.instant, self.core.map(), &mut peer);
         self.core.set_around(self.peers.around().collect());
         self.on_peers(now, peer, shards, out);
+    }
+
+    /// Whether copies that are complete wait for more. Each addition gives every node a new map: while there are more to come they are
+    /// made together.
+    fn may_gather(&mut self, now: Instant) -> bool {
+        if !self.is_transferring {
+            return false;
+        }
+        let map = &self.core.view().map;
+        if self.add_every.0 != map.idx {
+            let is_degraded = SlotCounts::of(map).degraded > 0;
+            self.add_every = (map.idx, if is_degraded { ADD_EVERY_DEGRADED } else { ADD_EVERY });
+        }
+        now.since(self.added_at) < self.add_every.1
     }
 
     /// Gives shards their turns to send data of slots, until `len` bytes are sent or none has any.

@@ -13,7 +13,7 @@ const PATIENCE: usize = 5;
 #[derive(Clone, Debug)]
 pub(super) struct Set {
     words: Box<[u64]>,
-    /// From this word on nothing was ever in it.
+    /// From this word on nothing is in it.
     end: usize,
 }
 
@@ -83,6 +83,8 @@ pub(super) struct Agenda {
     urgent: Set,
     /// Slots that may ask something of the metadata.
     pub(super) proposing: Set,
+    /// Slots that ask for nothing but additions, and wait until those are proposed.
+    gathered: Set,
     /// Slots behind a fence, and when the first fence ends.
     fenced: Set,
     fence_until: Instant,
@@ -97,6 +99,7 @@ impl Agenda {
             busy: set(),
             urgent: set(),
             proposing: set(),
+            gathered: set(),
             fenced: set(),
             fence_until: Instant(u64::MAX),
             ticks: 0,
@@ -119,6 +122,20 @@ impl Agenda {
     pub(super) fn rest(&mut self, idx: usize) {
         self.busy.remove(idx);
         self.urgent.remove(idx);
+    }
+
+    /// A slot is left out of proposals until [`Agenda::end_gathering`], or until something happens to it.
+    pub(super) fn gather(&mut self, idx: usize) {
+        self.proposing.remove(idx);
+        self.gathered.insert(idx);
+    }
+
+    /// The slots that were gathered may ask again.
+    pub(super) fn end_gathering(&mut self) {
+        let gathered = &mut self.gathered.words[..std::mem::take(&mut self.gathered.end)];
+        for (proposing, gathered) in self.proposing.words.iter_mut().zip(gathered) {
+            *proposing |= std::mem::take(gathered);
+        }
     }
 
     /// Slots with something to do.

@@ -16,6 +16,9 @@ const COPIES_WITHOUT_SLOW: usize = 2;
 impl Replicas {
     /// What is asked of the metadata now, added to `proposals`; each is decided on this view's map.
     pub fn propose(&mut self, now: Instant, additions: Additions, proposals: &mut Proposals) {
+        if additions == Additions::Proposed {
+            self.agenda.end_gathering();
+        }
         let mut asking = Vec::new();
         self.agenda.proposing.list(&mut asking);
         for idx in asking {
@@ -119,6 +122,11 @@ impl Replicas {
             if additions == Additions::Proposed {
                 proposals.entry(Proposal::Add { who, stint }).or_default().insert(slot);
             }
+        }
+        let is_all_pending =
+            !primary.pending_add.is_empty() && primary.pending_add.len() == config.filling.len();
+        if additions == Additions::Gathered && is_all_pending && !primary.has_change() {
+            self.agenda.gather(self.index(slot));
         }
         self.note_needs(slot);
     }

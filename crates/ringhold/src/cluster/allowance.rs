@@ -9,6 +9,8 @@ use ringhold_types::time::Instant;
 
 /// Bytes that are sent at a time, in a fraction of a millisecond: what clients write waits for no more.
 const PART_LEN: u64 = 32 << 10;
+/// Where the rate is low, a part is what it allows in this time.
+const PART_TIME: Duration = Duration::from_millis(1);
 /// What was not used for longer than this is lost: who comes late has too much to do already.
 const KEPT: Duration = Duration::from_millis(10);
 
@@ -69,7 +71,7 @@ impl Allowance {
 
     /// What is sent at a time: less than usual where the rate is low.
     fn part(&self) -> u64 {
-        PART_LEN.min(self.len_of(KEPT)).max(1)
+        PART_LEN.min(self.len_of(PART_TIME)).max(1)
     }
 
     /// Takes as much as is sent at a time, if there is so much.

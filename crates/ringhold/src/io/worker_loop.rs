@@ -48,6 +48,10 @@ const TICK: Duration = Duration::from_millis(100);
 const KEPT_MAX: Duration = Duration::from_micros(100);
 /// The most entries that ticks handle before clients are served again: a quarter of a millisecond.
 const TICK_ITEMS: u64 = 512;
+/// The same while no shard has said that its work cannot wait: about one segment, of those that are compacted.
+const TICK_ITEMS_UNHURRIED: u64 = 128;
+/// After such a step the worker rests so long for each entry, so that compacting takes a twentieth of its time, evenly.
+const REST_PER_ITEM: Duration = Duration::from_micros(12);
 /// The most shards that are ticked before clients are served again.
 const SHARDS_PER_TURN: usize = 8;
 /// How often the process's memory and processor time are measured, in ticks.
@@ -64,6 +68,16 @@ pub(crate) enum Speaks {
     Resp,
     /// RESP, the cluster view.
     RespCluster,
+}
+
+/// What the ticks of shards have left to do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Upkeep {
+    Done,
+    /// Perhaps segments to be compacted.
+    Unhurried,
+    /// Entries that have expired or were cleared, or too many for the limit.
+    Urgent,
 }
 
 /// One worker with all that it owns.
@@ -95,8 +109,10 @@ pub(crate) struct Worker {
     next_care: Instant,
     /// The shard whose tick is next; those before it had theirs.
     tick_shard: usize,
-    /// Whether one of those has more to do.
-    is_tick_again: bool,
+    /// What those have left to do.
+    upkeep: Upkeep,
+    /// What was left after the pass before.
+    upkeep_before: Upkeep,
     pub(super) idle_cursor: usize,
     pub(super) is_draining: bool,
     /// Listeners that may have more connections waiting than were accepted at once.
@@ -170,7 +186,8 @@ impl Worker {
             partly: Vec::new(),
             next_care: now.instant.after(TICK),
             tick_shard: idx,
-            is_tick_again: false,
+            upkeep: Upkeep::Done,
+            upkeep_before: Upkeep::Done,
             idle_cursor: 0,
             is_draining: false,
         })
@@ -513,21 +530,34 @@ impl Worker {
             // Else it would be found out at the next request, whenever that comes.
             self.shared.shards.check_clock(&mut self.clock);
         }
-        let is_over = self.tick_shards(now);
+        let is_urgent = self.upkeep.max(self.upkeep_before) == Upkeep::Urgent;
+        let items_max = if is_urgent { TICK_ITEMS } else { TICK_ITEMS_UNHURRIED };
+        let handled = self.tick_shards(now, items_max);
+        let is_over = self.tick_shard >= self.shared.shards.count();
         // Between two parts of a pass, and between two passes while there is work, clients are served.
-        let is_more = !is_over || std::mem::take(&mut self.is_tick_again);
-        self.next_tick = if is_more { now.instant } else { now.instant.after(TICK) };
+        let rest = match self.upkeep {
+            Upkeep::Done if is_over => TICK,
+            Upkeep::Unhurried if !is_urgent => {
+                REST_PER_ITEM.saturating_mul(u32::try_from(handled).unwrap_or(u32::MAX)).min(TICK)
+            }
+            Upkeep::Done | Upkeep::Unhurried | Upkeep::Urgent => Duration::ZERO,
+        };
+        self.next_tick = now.instant.after(rest);
+        if is_over {
+            self.tick_shard = self.idx;
+            self.upkeep_before = std::mem::replace(&mut self.upkeep, Upkeep::Done);
+        }
     }
 
-    /// Goes on with the ticks of this worker's shards, for as long as clients may wait; whether all had theirs.
-    fn tick_shards(&mut self, now: Now) -> bool {
-        let mut left = TICK_ITEMS;
+    /// Goes on with the ticks of this worker's shards, for about `items_max` entries; how many they were.
+    fn tick_shards(&mut self, now: Now, items_max: u64) -> u64 {
+        let mut handled = 0;
         for _ in 0..SHARDS_PER_TURN {
             if self.tick_shard >= self.shared.shards.count() {
                 break;
             }
             let mut cell = self.shared.shards.write(self.tick_shard);
-            let done = cell.tick(now, left);
+            let done = cell.tick(now, items_max - handled);
             if !cell.is_alone() {
                 self.shared.shards.settle(&mut cell, now);
             }
@@ -537,18 +567,17 @@ impl Worker {
                 cell.drop_unknown(|id| !namespaces.is_gone(id));
             }
             drop(cell);
-            self.is_tick_again |= done.more;
+            if done.more {
+                self.upkeep = Upkeep::Urgent;
+            }
             self.tick_shard += self.shared.workers;
-            left = left.saturating_sub(done.handled);
-            if left == 0 {
+            handled += done.handled;
+            if handled >= items_max {
+                self.upkeep = self.upkeep.max(Upkeep::Unhurried);
                 break;
             }
         }
-        let is_over = self.tick_shard >= self.shared.shards.count();
-        if is_over {
-            self.tick_shard = self.idx;
-        }
-        is_over
+        handled
     }
 
     fn is_pause(&self, now: Now) -> bool {
