@@ -227,7 +227,10 @@ impl Shard {
             walked += space.walk_detached(&mut self.common, left);
             more |= !space.detached.is_empty();
             more |= space.sweep(&mut self.common, log, now, work, &mut counted);
-            space.compact(&mut self.common, log, now, work);
+            // Until all that was cleared is counted, it is not known which segments are the emptiest.
+            if space.detached.is_empty() {
+                space.compact(&mut self.common, log, now, work);
+            }
         }
         // What became free since the last tick and was not written to is for all shards.
         while self.common.trim() {}
