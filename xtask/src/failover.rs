@@ -98,7 +98,7 @@ pub(crate) fn run(root: &Path, plan: Plan<'_>) -> anyhow::Result<()> {
     let tool = build(root)?;
     let mut trial = Trial::start(&tool, KEYS, plan.fault(0)?.needs_network())?;
     let mut figures = json!({});
-    let before = processor_ticks()?;
+    let before = record::processor_ticks()?;
     for number in 0..plan.rounds {
         let victim = number % 3;
         let round = trial.round(victim, plan.fault(number)?)?;
@@ -106,7 +106,7 @@ pub(crate) fn run(root: &Path, plan: Plan<'_>) -> anyhow::Result<()> {
         say(&format!("round {}: node {victim}: longest wait {longest:?}", number + 1))?;
         add(&mut figures, &summary(&round));
     }
-    let after = processor_ticks()?;
+    let after = record::processor_ticks()?;
     add(&mut figures, &json!({ "ticks": after[0] - before[0], "stolen": after[1] - before[1] }));
     let topic = format!("failover-{}", plan.fault);
     if let Some(earlier) = record::earlier(root, &topic)? {
@@ -115,15 +115,6 @@ pub(crate) fn run(root: &Path, plan: Plan<'_>) -> anyhow::Result<()> {
     let command =
         format!("cargo xtask bench failover --rounds {} --fault {}", figures["rounds"], plan.fault);
     record::write(root, (&topic, "Failover"), &command, &page(plan, &figures)?, &figures)
-}
-
-/// Ticks of all processors so far, and how many of them the host gave to others.
-fn processor_ticks() -> anyhow::Result<[u64; 2]> {
-    let text = std::fs::read_to_string("/proc/stat")?;
-    let line = text.lines().next().unwrap_or_default();
-    let ticks: Vec<u64> = line.split_whitespace().skip(1).flat_map(str::parse).collect();
-    // The last two are in the first two already (proc_stat(5)).
-    Ok([ticks.iter().take(8).sum(), ticks.get(7).copied().context("steal time")?])
 }
 
 fn summary(round: &Round) -> Value {

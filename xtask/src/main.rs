@@ -39,7 +39,7 @@ const USAGE: &str = "usage: cargo xtask tidy
        cargo xtask bench failover [--rounds N] [--fault kill|stop|pause|vanish|cut|deaf|mute|link]
        cargo xtask bench beside
        cargo xtask bench balance [--part load|shift|spread|memory]
-       cargo xtask bench cluster [--part set|move|map] [--rounds N]
+       cargo xtask bench cluster [--part set|move|latency|map] [--rounds N]
        cargo xtask bench operations [--rounds N]
        cargo xtask bench idle [--rounds N] [--rate N]
        cargo xtask bench library [--rounds N] [--fills N] [--kills N]

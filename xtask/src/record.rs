@@ -58,10 +58,26 @@ pub(crate) fn median(figures: &[f64]) -> f64 {
     sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
+/// Their median, and in parentheses the least and the greatest, with so many decimals.
+pub(crate) fn with_spread(figures: &[f64], decimals: usize) -> String {
+    let low = figures.iter().copied().fold(f64::INFINITY, f64::min);
+    let high = figures.iter().copied().fold(f64::NEG_INFINITY, f64::max);
+    format!("{:.decimals$} ({low:.decimals$}–{high:.decimals$})", median(figures))
+}
+
 /// What a program prints.
 pub(crate) fn text_of(program: &str, flags: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(program).args(flags).output().with_context(|| program.to_owned())?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+/// Ticks of all processors so far, and how many of them the host gave to others.
+pub(crate) fn processor_ticks() -> anyhow::Result<[u64; 2]> {
+    let text = std::fs::read_to_string("/proc/stat")?;
+    let line = text.lines().next().unwrap_or_default();
+    let ticks: Vec<u64> = line.split_whitespace().skip(1).flat_map(str::parse).collect();
+    // The last two are in the first two already (proc_stat(5)).
+    Ok([ticks.iter().take(8).sum(), ticks.get(7).copied().context("steal time")?])
 }
 
 fn processor() -> anyhow::Result<String> {

@@ -12,6 +12,10 @@ use crate::cluster::{Cluster, HEAL_MAX, SLOTS};
 use crate::load::{Load, Log};
 use crate::trial::Trial;
 
+/// An operation is waited for so long: it may have been told to be slow.
+const OPERATION_MAX: Duration = HEAL_MAX.saturating_mul(5);
+/// Between two questions for its state, each of which is a connection that the node has to serve.
+const ASK_PERIOD: Duration = Duration::from_millis(100);
 /// A fourth of all copies: what the fourth node gets, and gives back.
 pub const COPIES_MIN: u64 = 2 * SLOTS / 4;
 /// Entries that are there when slots move, as batches and operations of each: 20 MB with those below.
@@ -206,7 +210,8 @@ fn batch(cluster: &Cluster, operation: &dyn Fn(String) -> Value) -> anyhow::Resu
 pub fn operate(cluster: &Cluster, clock: Clock, line: &str, body: &str) -> anyhow::Result<()> {
     let mut operation = cluster.ask(0, line, body)?;
     let id = operation["id"].as_str().context("an operation")?.to_owned();
-    let state = clock.wait_for(HEAL_MAX, || {
+    let state = clock.wait_for(OPERATION_MAX, || {
+        clock.wait(ASK_PERIOD);
         operation = cluster.ask(0, &format!("GET /v1/cluster/operations/{id}"), "").ok()?;
         Some(operation["state"].clone()).filter(|state| state != "running")
     });

@@ -1,0 +1,206 @@
+//! A fourth node gets its share: what that costs, and what clients notice who read and write meanwhile.
+
+use std::fmt::Write as _;
+use std::process::{Child, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use ringhold_blackbox::clock::Clock;
+use ringhold_blackbox::cluster::{Cluster, SLOTS};
+use ringhold_blackbox::operations::operate;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+
+use super::{trio, used};
+use crate::record::{median, say, verdict, with_spread};
+
+/// Lengths of values, and how many entries: a fourth of their copies moves to the fourth node.
+const VALUES: [(usize, usize); 2] = [(100, 2_000_000), (1000, 400_000)];
+/// Bytes of a key.
+const KEY_LEN: usize = 16;
+/// MB a second of one core, when no setting limits them.
+const SPEED_MIN: f64 = 200.0;
+/// A `transfer_rate` that no node reaches, in MiB a second.
+const UNLIMITED: u64 = 1 << 20;
+/// Those at which clients are watched, in MiB a second; the first is the default.
+const TRANSFER_RATES: [u64; 3] = [64, 4, 1];
+/// Requests a second while entries move.
+const RATE: u32 = 5000;
+const SLOWER_MAX: f64 = 2.0;
+/// How long clients are watched while nothing moves.
+const IDLE: Duration = Duration::from_secs(8);
+/// A segment of the nodes' engines, in bytes.
+const SEGMENT_LEN: usize = 32 << 10;
+
+/// Three nodes with entries, and a fourth that waits to be added.
+struct Growth<'t> {
+    tool: &'t str,
+    clock: Clock,
+    cluster: Cluster,
+    /// Where the fourth is.
+    peer: String,
+    value_len: usize,
+    entries: usize,
+}
+
+/// What a move was.
+struct Moved {
+    entries: f64,
+    took: Duration,
+    /// MB a second of processor time: of the new node, and of the others together.
+    speeds: [f64; 2],
+}
+
+/// What a move costs that nothing limits: the page, and its figures.
+pub(super) fn speed(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
+    let mut text = format!(
+        "## Entries move\n\nA fourth node is added to three, which have two copies of each entry, under keys of {KEY_LEN} B; no setting limits it, and nobody asks for anything. Processor time is all that the new node, and the three others together, use \
+         from the order until it is carried out. Medians of {rounds} rounds.\n\n| values, B | entries moved | seconds | MB a second of processor time: who takes them | who send them | must: {SPEED_MIN} |\n|--:|--:|--:|--:|--:|---|\n"
+    );
+    let mut figures = json!({});
+    for values @ (len, _) in VALUES {
+        let [moved, took, taker, senders] = in_rounds(rounds, || {
+            let Moved { entries, took, speeds } = Growth::new(tool, values, UNLIMITED)?.grow()?;
+            Ok([entries, took.as_secs_f64(), speeds[0], speeds[1]])
+        })?;
+        let verdict = verdict(median(&taker).min(median(&senders)) >= SPEED_MIN);
+        let speeds = [&taker, &senders].map(|speeds| with_spread(speeds, 0)).join(" | ");
+        let (moved, took) = (median(&moved), median(&took));
+        writeln!(text, "| {len} | {moved:.0} | {took:.1} | {speeds} | {verdict} |")?;
+        figures[len.to_string()] =
+            json!({ "entries": moved, "took_s": took, "taker_mb": taker, "senders_mb": senders });
+    }
+    Ok((text + "\n", figures))
+}
+
+/// What clients notice of a move: the page, and its figures.
+pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
+    let (len, entries) = VALUES[0];
+    let mut text = format!(
+        "## What clients notice\n\nA fourth node is added to three with {entries} entries of {len} B and gets half as many copies, while 200 clients offer {RATE} requests a second (one in five a write) through one node. \
+         Nodes and clients share this machine. The control is what that alone costs: nothing moves, and another process takes as much new memory as the fourth node did, in as much time. \
+         Medians of {rounds} rounds.\n\n| `transfer_rate`, MiB/s | seconds | p99 idle, ms | p99 moving, ms | moving / idle | must: ≤ {SLOWER_MAX} | control / idle |\n|--:|--:|--:|--:|--:|---|--:|\n"
+    );
+    let mut figures = json!({});
+    for rate in TRANSFER_RATES {
+        let [took, idle, moving, control] = in_rounds(rounds, || {
+            let growth = Growth::new(tool, VALUES[0], rate)?;
+            let (idle, ()) = growth.p99_during(|| growth.clock.wait(IDLE))?;
+            let (moving, moved) = growth.p99_during(|| growth.grow())?;
+            let took = moved?.took;
+            // Until the nodes have compacted what they gave away.
+            growth.clock.wait(IDLE);
+            let (control, _memory) = growth.p99_during(|| growth.take_memory(took))?;
+            Ok([took.as_secs_f64(), idle, moving, control])
+        })?;
+        figures[rate.to_string()] =
+            json!({ "took_s": took, "idle_ms": idle, "moving_ms": moving, "control_ms": control });
+        let by_idle = |p99: &[f64]| p99.iter().zip(&idle).map(|(it, idle)| it / idle).collect();
+        let [slower, control]: [Vec<f64>; 2] = [by_idle(&moving), by_idle(&control)];
+        let verdict = verdict(median(&slower) <= SLOWER_MAX);
+        let [slower, control] = [slower, control].map(|ratios| with_spread(&ratios, 1));
+        let [took, idle, moving] = [took, idle, moving].map(|all| median(&all));
+        writeln!(
+            text,
+            "| {rate} | {took:.1} | {idle:.2} | {moving:.2} | {slower} | {verdict} | {control} |"
+        )?;
+    }
+    Ok((text + "\n", figures))
+}
+
+/// Each figure of a round, as it was in all of them.
+fn in_rounds<const COUNT: usize>(
+    rounds: usize,
+    round: impl Fn() -> anyhow::Result<[f64; COUNT]>,
+) -> anyhow::Result<[Vec<f64>; COUNT]> {
+    let mut all = [const { Vec::new() }; COUNT];
+    for number in 1..=rounds {
+        let figures = round()?;
+        say(&format!("round {number} of {rounds}: {figures:.2?}"))?;
+        all.iter_mut().zip(figures).for_each(|(all, figure)| all.push(figure));
+    }
+    Ok(all)
+}
+
+impl<'t> Growth<'t> {
+    fn new(
+        tool: &'t str,
+        (value_len, entries): (usize, usize),
+        rate_mib: u64,
+    ) -> anyhow::Result<Self> {
+        let clock = Clock::start();
+        let mut cluster = trio(tool, clock)?;
+        let peer = cluster.add_standby()?.to_string();
+        cluster.ask(
+            0,
+            "PATCH /v1/cluster",
+            &json!({ "transfer_rate": rate_mib << 20 }).to_string(),
+        )?;
+        let growth = Self { tool, clock, cluster, peer, value_len, entries };
+        report(growth.load("--preload --pipeline 64 --requests 1000 --warmup 10ms")?)?;
+        clock.wait(Duration::from_secs(1));
+        Ok(growth)
+    }
+
+    /// Adds the fourth node, and waits until it has its share.
+    fn grow(&self) -> anyhow::Result<Moved> {
+        let (cluster, clock, pids) = (&self.cluster, self.clock, self.cluster.pids());
+        let (old, new) = pids.split_at(pids.len() - 1);
+        let cost_us = || anyhow::Ok([used(new)?, used(old)?]);
+        let (idx, begin, before) = (cluster.map_idx()?, clock.now(), cost_us()?);
+        operate(
+            cluster,
+            clock,
+            "POST /v1/cluster/nodes",
+            &json!({ "peer": self.peer }).to_string(),
+        )?;
+        let (took, after) = (clock.now() - begin, cost_us()?);
+        let entries =
+            self.entries as f64 / SLOTS as f64 * cluster.slots_since(idx, "filled")? as f64;
+        let bytes = entries * (KEY_LEN + self.value_len) as f64;
+        Ok(Moved { entries, took, speeds: [0, 1].map(|who| bytes / (after[who] - before[who])) })
+    }
+
+    /// Takes the memory of the keys and values that move, evenly within this time, and as a node does: with the same allocator.
+    fn take_memory(&self, within: Duration) -> Vec<Vec<u8>> {
+        let count = self.entries / 2 * (KEY_LEN + self.value_len) / SEGMENT_LEN;
+        let begin = self.clock.now();
+        let segments = (0..count).map(|number| {
+            let due = begin + within.mul_f64(number as f64 / count as f64);
+            self.clock.wait(due.saturating_sub(self.clock.now()));
+            std::hint::black_box(vec![0; SEGMENT_LEN])
+        });
+        segments.collect()
+    }
+
+    /// The clients' p99 in ms while `act` runs, and what that comes to.
+    fn p99_during<T>(&self, act: impl FnOnce() -> T) -> anyhow::Result<(f64, T)> {
+        let flags =
+            format!("--rate {RATE} --read-share 0.8 --connections 200 --warmup 1s --duration 600s");
+        let clients = self.load(&flags)?;
+        // They connect, and warm up.
+        self.clock.wait(Duration::from_millis(1100));
+        let outcome = act();
+        kill_process(Pid::from_child(&clients), Signal::INT)?;
+        let p99_us = report(clients)?["latency_us"]["p99"].as_f64().context("a p99")?;
+        Ok((p99_us / 1e3, outcome))
+    }
+
+    /// Clients of the first node.
+    fn load(&self, flags: &str) -> anyhow::Result<Child> {
+        let (address, keys, len) = (self.cluster.doors()[0].resp, self.entries, self.value_len);
+        let words = format!(
+            "bench --json --protocol resp --addr {address} --keys {keys} --value-len {len} {flags}"
+        );
+        let mut command = Command::new(self.tool);
+        command.args(words.split(' ')).stdout(Stdio::piped()).stderr(Stdio::null());
+        command.spawn().context("the load")
+    }
+}
+
+/// What a load reports at its end.
+fn report(load: Child) -> anyhow::Result<Value> {
+    let output = load.wait_with_output()?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+    serde_json::from_slice(&output.stdout).context("the load reports")
+}

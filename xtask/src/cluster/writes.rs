@@ -1,0 +1,173 @@
+//! What a write costs with its copy, beside redis with a replica.
+
+use std::fmt::Write as _;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use ringhold_blackbox::clock::Clock;
+use ringhold_blackbox::cluster::Cluster;
+use ringhold_types::slot::Slot;
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use serde_json::{Value, json};
+
+use super::{trio, used};
+use crate::client::{Client, Protocol};
+use crate::record::{median, say, text_of, verdict, with_spread};
+use crate::servers::{Server, free_port, require};
+
+/// Writes of a round.
+const WRITES: usize = 768_000;
+/// The rounds in which keys are new, which do not count.
+const ROUNDS_NEW: usize = 2;
+const CONNECTIONS: usize = 48;
+const PIPELINE: usize = 16;
+const VALUE_LEN: usize = 100;
+/// The least that a replicated write has to be cheaper than redis' own.
+const CHEAPER_MIN: f64 = 1.2;
+/// The first is as all comparisons of one node are.
+const CASES: [Case; 3] = [
+    Case { keys: 1_000_000, is_pinned: true },
+    Case { keys: 1_000_000, is_pinned: false },
+    Case { keys: 100_000, is_pinned: false },
+];
+
+#[derive(Clone, Copy, Debug)]
+struct Case {
+    keys: usize,
+    /// Whether all servers are held to one processor, and the load to another.
+    is_pinned: bool,
+}
+
+/// Measures all cases: the page, and its figures.
+pub(super) fn run(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
+    require("redis-server")?;
+    let mut text = format!(
+        "## A write and its copy\n\n`SET` of {VALUE_LEN} B, {CONNECTIONS} connections with {PIPELINE} writes each at a time, {WRITES} writes a round; processor time of all \
+         servers a write, medians of {rounds} rounds in turns. Ringhold: three nodes, two copies, acknowledged when both have it; each node is asked for its own keys; \
+         load is measured, the balancer is paused. redis: a primary and a replica, acknowledged before.\n\n\
+         | keys | servers | ringhold, µs | redis, µs | redis / ringhold | must: ≥ {CHEAPER_MIN} |\n|--:|---|--:|--:|--:|---|\n"
+    );
+    let mut figures = Vec::new();
+    for case @ Case { keys, is_pinned } in CASES {
+        let [ours, theirs] = costs(tool, case, rounds)?;
+        let ratios: Vec<f64> = theirs.iter().zip(&ours).map(|(their, our)| their / our).collect();
+        let place = if is_pinned { "on one processor" } else { "anywhere" };
+        let (our, their, ratio) = (median(&ours), median(&theirs), with_spread(&ratios, 2));
+        let verdict = verdict(median(&ratios) >= CHEAPER_MIN);
+        writeln!(text, "| {keys} | {place} | {our:.2} | {their:.2} | {ratio} | {verdict} |")?;
+        figures.push(
+            json!({ "keys": keys, "pinned": is_pinned, "ours_us": ours, "redis_us": theirs }),
+        );
+    }
+    Ok((text + "\n", figures.into()))
+}
+
+/// Processor time of a write in each round, in µs and summed over all processes: ours, and redis'.
+fn costs(tool: &str, case: Case, rounds: usize) -> anyhow::Result<[Vec<f64>; 2]> {
+    let anywhere = sched_getaffinity(None)?;
+    // Processes stay where the thread was that has started them.
+    let go_to = |cpu| {
+        let mut one = CpuSet::new();
+        one.set(cpu);
+        sched_setaffinity(None, if case.is_pinned { &one } else { &anywhere })
+    };
+    go_to(0)?;
+    let (cluster, redis) = (trio(tool, Clock::start())?, redis_pair()?);
+    go_to(1)?;
+    let our_keys = owned_keys(&cluster, case.keys)?;
+    let their_keys = [(redis[0].port, (0..case.keys).map(key).collect())];
+    let (mut ours, mut theirs) = (Writers::new(&our_keys)?, Writers::new(&their_keys)?);
+    let (our_pids, their_pids) = (cluster.pids(), redis.each_ref().map(Server::pid));
+    let mut costs = [Vec::new(), Vec::new()];
+    for round in 0..ROUNDS_NEW + rounds {
+        let (our, their) = (ours.cost(&our_pids)?, theirs.cost(&their_pids)?);
+        say(&format!("a replicated write: {our:.2} µs, redis {their:.2} µs"))?;
+        if round >= ROUNDS_NEW {
+            costs[0].push(our);
+            costs[1].push(their);
+        }
+    }
+    sched_setaffinity(None, &anywhere)?;
+    Ok(costs)
+}
+
+/// A redis, and another that follows it.
+fn redis_pair() -> anyhow::Result<[Server; 2]> {
+    let start = |further: &str| {
+        let port = free_port()?;
+        let flags = format!("--port {port} --bind 127.0.0.1 --save  --appendonly no{further}");
+        Server::start("redis-server", &flags, (port, "resp"), None)
+    };
+    let primary = start("")?;
+    let further =
+        format!(" --repl-diskless-load on-empty-db --replicaof 127.0.0.1 {}", primary.port);
+    let replica = start(&further)?;
+    let port = primary.port.to_string();
+    let is_copied = || {
+        let info = text_of("redis-cli", &["-p", &port, "info", "replication"]).ok()?;
+        info.contains("state=online").then_some(())
+    };
+    Clock::start().wait_for(Duration::from_secs(30), is_copied).context("redis copies")?;
+    Ok([primary, replica])
+}
+
+fn key(number: usize) -> Vec<u8> {
+    format!("key:{number:012}").into_bytes()
+}
+
+/// The keys that each node answers for, by its port.
+fn owned_keys(cluster: &Cluster, keys: usize) -> anyhow::Result<Vec<(u16, Vec<Vec<u8>>)>> {
+    let map = cluster.ask(0, "GET /v1/cluster", "")?;
+    let runs = map["slots"].as_array().context("a map has slots")?;
+    let nodes = map["nodes"].as_array().context("a map has nodes")?;
+    let mut owned = Vec::new();
+    for node in nodes {
+        let address = node["resp"][0].as_str().context("a node serves RESP")?;
+        let port = address.rsplit(':').next().context("an address has a port")?.parse()?;
+        let is_owned = |key: &Vec<u8>| {
+            let slot = u64::from(Slot::of_key(key).number());
+            let is_in = |run: &Value| {
+                run["first"].as_u64() <= Some(slot) && Some(slot) <= run["last"].as_u64()
+            };
+            runs.iter().any(|run| is_in(run) && run["primary"] == node["id"])
+        };
+        owned.push((port, (0..keys).map(key).filter(is_owned).collect()));
+    }
+    Ok(owned)
+}
+
+/// Connections that write, each under keys of its server.
+struct Writers<'k> {
+    all: Vec<(Client, std::iter::Cycle<std::slice::Iter<'k, Vec<u8>>>)>,
+}
+
+impl<'k> Writers<'k> {
+    fn new(servers: &'k [(u16, Vec<Vec<u8>>)]) -> anyhow::Result<Self> {
+        let all = (0..CONNECTIONS).map(|number| {
+            let (port, keys) = &servers[number % servers.len()];
+            // Each begins elsewhere, so that a round and one more write every key.
+            let first = keys.len() * number / CONNECTIONS;
+            let mut keys = keys.iter().cycle();
+            keys.nth(first);
+            Ok((Client::open(*port, Protocol::Resp)?, keys))
+        });
+        Ok(Self { all: all.collect::<anyhow::Result<_>>()? })
+    }
+
+    /// Writes a round; processor time of these processes for a write, in µs.
+    fn cost(&mut self, pids: &[u32]) -> anyhow::Result<f64> {
+        let before = used(pids)?;
+        for _ in 0..WRITES / (CONNECTIONS * PIPELINE) {
+            for (client, keys) in &mut self.all {
+                keys.take(PIPELINE).for_each(|key| client.set(key, &[b'v'; VALUE_LEN]));
+                client.flush()?;
+            }
+            for (client, _) in &mut self.all {
+                for _ in 0..PIPELINE {
+                    ensure!(client.stored()?, "there is room");
+                }
+            }
+        }
+        Ok((used(pids)? - before) / WRITES as f64)
+    }
+}
