@@ -16,7 +16,7 @@ fn a_reserved_table_is_not_built_again_while_it_is_filled() {
             bench.shard.reserve(NS, bench.seed.key(part[0].as_bytes()), count);
             part.iter().for_each(|key| assert!(bench.put(key, b"v", None).is_ok()));
         }
-        // Once at most, for a part that has more than its share; without the reserve it is ten times.
+        // Once at most, for a part that has more than its share.
         let moved = bench.shard.work().words_moved;
         assert!(moved <= count, "{moved} words of {count} were moved");
         let stats = bench.shard.slot_stats(NS, bench.seed.key(b"a").slot);
