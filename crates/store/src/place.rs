@@ -4,7 +4,6 @@ use ringhold_types::entry::Version;
 use ringhold_types::time::UnixTime;
 
 use crate::budget::Purse;
-use crate::entry::Role;
 use crate::hash::KeyHash;
 use crate::item::{Draft, Payload};
 use crate::segment::Queue;
@@ -16,10 +15,7 @@ impl Space {
     pub(crate) fn table_room(&mut self, common: &mut Common, at: KeyHash) -> bool {
         let table_idx = common.table_idx(at.slot);
         let fragment = at.fragment();
-        let purse = match common.role(at.slot) {
-            Role::Primary => Purse::Common,
-            Role::Backup => Purse::Backup,
-        };
+        let purse = common.purse(at.slot);
         // Once but for hashes that no key can be expected to have: both halves of a split have room.
         while !self.tables[table_idx].has_room(fragment) {
             let plan = self.tables[table_idx].plan_growth(fragment);
@@ -35,7 +31,7 @@ impl Space {
     pub(crate) fn reserve_table(&mut self, common: &mut Common, at: KeyHash, entries: u64) {
         let table_idx = common.table_idx(at.slot);
         while let Some(plan) = self.tables[table_idx].plan_reserve(at.fragment(), entries)
-            && common.take(plan.charge(), Purse::Common)
+            && common.take(plan.charge(), common.purse(at.slot))
         {
             self.rebuild(common, table_idx, plan);
         }

@@ -92,6 +92,14 @@ impl Common {
         self.roles.get(self.table_idx(slot)).copied().unwrap_or_default()
     }
 
+    /// What the entries of `slot` are paid from.
+    pub(crate) fn purse(&self, slot: Slot) -> Purse {
+        match self.role(slot) {
+            Role::Primary => Purse::Common,
+            Role::Backup => Purse::Backup,
+        }
+    }
+
     pub(crate) fn seg_bytes(&self) -> u64 {
         u64::try_from(self.geometry.seg_len).unwrap_or(u64::MAX)
     }

@@ -32,6 +32,15 @@ impl Set {
         self.words[idx / 64] &= !(1 << (idx % 64));
     }
 
+    /// Moves all slots of `other` here.
+    fn append(&mut self, other: &mut Self) {
+        let end = std::mem::take(&mut other.end);
+        for (word, more) in self.words.iter_mut().zip(&mut other.words[..end]) {
+            *word |= std::mem::take(more);
+        }
+        self.end = self.end.max(end);
+    }
+
     fn set(&mut self, idx: usize, is_in: bool) {
         if is_in {
             self.insert(idx);
@@ -132,10 +141,7 @@ impl Agenda {
 
     /// The slots that were gathered may ask again.
     pub(super) fn end_gathering(&mut self) {
-        let gathered = &mut self.gathered.words[..std::mem::take(&mut self.gathered.end)];
-        for (proposing, gathered) in self.proposing.words.iter_mut().zip(gathered) {
-            *proposing |= std::mem::take(gathered);
-        }
+        self.proposing.append(&mut self.gathered);
     }
 
     /// Slots with something to do.

@@ -565,7 +565,7 @@ impl Replicas {
         let replica = self.replica_mut(slot);
         let is_follower = replica.follower(from, sid).is_some();
         let Some(primary) = &mut replica.primary else { return };
-        if is_follower && !is_listed {
+        if is_follower && !is_listed && !primary.pending_add.contains(&from) {
             // It was being filled, and will be anew.
             return;
         }

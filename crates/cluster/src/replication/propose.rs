@@ -119,7 +119,8 @@ impl Replicas {
             if !primary.pending_add.contains(&who) && primary.pending_add.try_push(who).is_err() {
                 continue;
             }
-            if additions == Additions::Proposed {
+            // Who has given up holds up writes until it was added, and can be removed.
+            if additions == Additions::Proposed || primary.gave_up.contains(&who) {
                 proposals.entry(Proposal::Add { who, stint }).or_default().insert(slot);
             }
         }

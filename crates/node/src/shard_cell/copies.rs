@@ -642,9 +642,6 @@ impl SlotStore for Copies<'_, '_> {
         if !changes.iter().all(|change| change.key().is_none_or(is_here)) {
             return Err(Refused::Malformed);
         }
-        if let [Effect::Reserve { namespace, entries }, Effect::Put { key, .. }, ..] = changes[..] {
-            self.shard.reserve(namespace, KeyHash { slot, hash: self.log.seed.hash(key) }, entries);
-        }
         let need = self.need_of(slot, &changes, effect.len());
         if need > 0 && !self.shard.has_room_for_copies(slot, need) {
             // No room is enough where there are too many namespaces.
@@ -656,6 +653,10 @@ impl SlotStore for Copies<'_, '_> {
                 // With room for all of them none but the first can fail; half an operation is no copy.
                 return Err(if number == 0 { Refused::NoRoom } else { Refused::Malformed });
             }
+        }
+        // For the parts that follow: the room that was made for this one did not include it.
+        if let [Effect::Reserve { namespace, entries }, .., Effect::Put { key, .. }] = changes[..] {
+            self.shard.reserve(namespace, KeyHash { slot, hash: self.log.seed.hash(key) }, entries);
         }
         Ok(())
     }

@@ -56,7 +56,7 @@ impl Shard {
     }
 
     /// Gives the table of a slot, around the hash of `at`, the size that it needs for so many `entries` in all, if memory is free
-    /// for that. To be called before each few entries that come in the order of a scan: in a table that grew with them they would all
+    /// for that. To be called with each few entries that come in the order of a scan: in a table that grew with them they would all
     /// have their homes at its beginning, and filling it would take quadratic time.
     pub fn reserve(&mut self, ns: NamespaceId, at: KeyHash, entries: u64) {
         let Some(space) = self.spaces.iter_mut().find(|space| space.ns == ns) else { return };
@@ -79,10 +79,7 @@ impl Shard {
     /// slots; a new primary takes what it lacks without it.
     #[must_use]
     pub fn has_room_for_copies(&self, slot: Slot, need: u64) -> bool {
-        let purse = match self.common.role(slot) {
-            Role::Primary => Purse::Common,
-            Role::Backup => Purse::Backup,
-        };
+        let purse = self.common.purse(slot);
         self.common.budget.used().saturating_add(need) <= self.common.budget.ceiling(purse)
     }
 

@@ -4,7 +4,7 @@
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
 
-use super::super::{Release, Ticket};
+use super::super::{Proposal, Release, Ticket};
 use super::stage::{Stage, TERM};
 use crate::command::Command;
 use crate::map::FOUNDER;
@@ -192,6 +192,29 @@ fn who_falls_silent_while_it_is_filled_holds_up_no_write() {
         assert_eq!(stage.answer(ticket), Some(Release::Done));
         assert_filled_in_the_end(stage, b);
     }
+}
+
+#[test]
+fn the_addition_of_who_has_given_up_is_not_gathered() {
+    let (mut stage, b) = with_newcomer();
+    stage.start(2, 0);
+    stage.fill(b);
+    for _ in 0..20 {
+        stage.tick();
+        stage.deliver(|_, _, _| true);
+        assert_eq!(stage.gather(A), []);
+    }
+    let ticket = stage.write(A, 0, 7);
+    stage.deliver(|_, to, _| to == b);
+    stage.give_up();
+    stage.deliver(|_, _, _| true);
+    assert_eq!(stage.answer(ticket), None, "the newcomer is required");
+    assert!(matches!(stage.gather(A)[..], [Proposal::Add { .. }]));
+    for command in stage.wanted(A) {
+        stage.commit(command);
+    }
+    stage.tell_all();
+    assert_eq!(stage.gather(A), [Proposal::Remove { victim: b }]);
 }
 
 #[test]

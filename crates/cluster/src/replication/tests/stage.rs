@@ -279,6 +279,22 @@ impl Stage {
         self.with(of, |node, out| node.replicas.reconnected(now, to, out));
     }
 
+    /// Has the acknowledgements that are under way say instead that there is no room.
+    pub(super) fn give_up(&mut self) {
+        for (.., message) in &mut self.mail {
+            if let Body::Ack { sid, .. } = message.body {
+                message.body = Body::GaveUp { sid };
+            }
+        }
+    }
+
+    /// What a primary proposes while additions are gathered.
+    pub(super) fn gather(&mut self, by: Member) -> Vec<Proposal> {
+        let (now, mut proposals) = (self.now, Proposals::new());
+        self.with(by, |node, _| node.replicas.propose(now, Additions::Gathered, &mut proposals));
+        proposals.into_keys().collect()
+    }
+
     /// What a primary asks of the metadata now.
     pub(super) fn wanted(&mut self, by: Member) -> Vec<Command> {
         let (now, batch) = (self.now, self.batch());
