@@ -149,6 +149,11 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl ClientRecord {
+    /// Whether it stands for what a node asks, this one or another, and for no client's connection.
+    pub(crate) const fn is_of_node(&self) -> bool {
+        self.id == 0
+    }
+
     /// The record of a connection that has just been accepted.
     #[must_use]
     pub fn new(id: u64, address: Box<str>, local_address: Box<str>, since: UnixTime) -> Self {

@@ -65,8 +65,11 @@ pub use transactions::forget_watched;
 /// The most bytes of a client's words that an error repeats, as in Redis.
 const ECHO_LEN_MAX: usize = 128;
 
-/// The longest reply of one command that is put together in memory, in bytes; large values in it count nothing.
-const REPLY_LEN_MAX: usize = 64 * 1024 * 1024;
+/// The longest reply of one command that is put together in memory, in bytes; large values in it count only if it travels
+/// between members.
+pub(crate) const REPLY_LEN_MAX: usize = 64 * 1024 * 1024;
+/// What stands for a reply that is one too many.
+pub(crate) const REPLIES_TOO_LONG: &str = "ERR executed, but the replies would exceed 64 MiB";
 
 /// One command in execution.
 pub struct Call<'a, 'c, C: Cells> {
@@ -211,7 +214,7 @@ fn admit<C: Cells>(id: Option<CommandId>, call: &Call<'_, '_, C>) -> Result<Comm
         if !sub.takes(call.args.len()) {
             return Err(Failure::arity(sub));
         }
-        if is_internal(id, call.args) && call.session.record.id != 0 {
+        if is_internal(id, call.args) && !call.session.record.is_of_node() {
             return Err(Failure::INTERNAL);
         }
         check_keys(sub, call.args)?;

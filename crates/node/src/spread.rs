@@ -193,18 +193,27 @@ pub(crate) fn split_queue(
     (seed, members): Among<'_>,
 ) -> Result<(Vec<PartOf>, Merge), Failure> {
     let (mut parts, mut commands) = (Vec::new(), Vec::new());
+    let home = queue.iter().find_map(|(id, args)| scope(id, args, seed).slots().first().copied());
     for (id, args) in queue.iter() {
-        if matches!(scope(id, args, seed), Scope::Session) {
+        let (more, how) = if is_answered_anywhere(id) {
+            (vec![(Route::Slot(home.unwrap_or(Slot::MIN)), whole(args))], Merge::One)
+        } else if matches!(scope(id, args, seed), Scope::Session) {
             return Err(Failure::owned(format!(
                 "ERR '{}' cannot be in a transaction whose keys are on several nodes",
                 id.command().name
             )));
-        }
-        let (more, how) = split(id, args, (seed, members))?;
+        } else {
+            split(id, args, (seed, members))?
+        };
         commands.push((how, more.len()));
         parts.extend(more);
     }
     Ok((parts, Merge::Each(commands)))
+}
+
+/// Whether a queued command without keys has the same effect at any member.
+pub(crate) const fn is_answered_anywhere(id: CommandId) -> bool {
+    matches!(id, CommandId::Echo | CommandId::Ping | CommandId::Time | CommandId::Unwatch)
 }
 
 /// A transaction as one request: `MULTI`, its commands, `EXEC`.

@@ -21,6 +21,8 @@ use ringhold_types::time::{Duration, Instant};
 pub const DETACHED_LIFE: Duration = Duration::from_secs(600);
 /// The most detached watches of a node, divided evenly among its shards; beyond it the oldest ends. Each takes about 150 bytes.
 pub const DETACHED_MAX: usize = 1 << 18;
+/// So many a shard has room for in any case: all that one transaction may have.
+pub const DETACHED_MIN: usize = 1024;
 
 /// Says where and since when a key is watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -19,6 +19,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use super::{Fault, HOLD, RETRY_EVERY, Words};
+use crate::execute::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::forward::{Outcome, set_map, set_ticket, ticket_after, ticket_of};
 use crate::merge::{Merge, merge, tell_doubt};
 use crate::output::Output;
@@ -30,6 +31,9 @@ pub(super) const DESERTED: Duration = Duration::from_millis(100);
 
 /// How many members that join while a command on all slots is under way can be asked as well; with more it is refused.
 const NEWCOMERS_MAX: usize = 4;
+
+/// An answer of at most so many bytes is always kept: it may tell the outcome of a write.
+const SHORT_ANSWER_LEN: usize = 256;
 
 /// Who is to execute a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,12 +194,22 @@ pub(crate) struct Parts {
     running: Option<Box<Running>>,
     /// Whether the request touches more than one slot: the routes of its parts need not name all of them.
     pub(crate) is_wide: bool,
+    /// The bytes of the answers that have come.
+    answered_len: usize,
 }
 
 impl Parts {
     pub(crate) fn new(parts: Vec<Part>, merge: Merge) -> Self {
         let tickets = parts.len() + newcomers_max(&parts, &merge);
-        Self { parts, merge, by: MapIdx(0), tickets, running: None, is_wide: false }
+        Self {
+            parts,
+            merge,
+            by: MapIdx(0),
+            tickets,
+            running: None,
+            is_wide: false,
+            answered_len: 0,
+        }
     }
 
     /// A round of a procedure.
@@ -270,6 +284,8 @@ impl Parts {
     pub(super) fn answer(&mut self, number: usize, map: MapIdx, outcome: Outcome<'_>) -> bool {
         // Of one command in parts, what one did counts for what the client is told; those of a transaction are each on their own.
         let is_divided = self.parts.len() > 1 && !matches!(self.merge, Merge::Each(_));
+        // A round has at most one long answer of each member.
+        let is_full = self.answered_len > REPLY_LEN_MAX && !self.are_round();
         let Some(part) = self.parts.get_mut(number) else { return false };
         if !matches!(part.state, State::Sent(_, by, _) if by == map) {
             return false;
@@ -278,8 +294,12 @@ impl Parts {
             (Outcome::Done(bytes) | Outcome::Lent(_, bytes), _) => {
                 part.state = match fault_in(bytes).filter(|_| is_divided) {
                     Some(fault) => State::Failed(fault),
+                    None if is_full && bytes.len() > SHORT_ANSWER_LEN => {
+                        State::Answered(format!("-{REPLIES_TOO_LONG}\r\n").into_bytes())
+                    }
                     None => State::Answered(bytes.to_vec()),
                 };
+                self.answered_len += bytes.len();
             }
             (Outcome::Elsewhere(idx), Route::Slot(_)) => part.send_again(idx),
             // Which slots are whose has changed: all members are asked again, by one map.

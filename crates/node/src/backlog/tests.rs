@@ -308,3 +308,16 @@ fn who_joins_while_all_members_are_asked_is_asked_too() {
     assert!(world.backlog.answer(0, MapIdx(5), Outcome::Done(b":3\r\n")));
     world.leaves(":5\r\n");
 }
+
+#[test]
+fn long_answers_beyond_the_limit_of_a_reply_are_not_kept() {
+    let mut world = World::new();
+    let each = Merge::Each(vec![(Merge::AllOk, 1), (Merge::One, 1), (Merge::One, 1)]);
+    world.push(0, parts(&[Route::Slot(Slot::MIN); 3], each), "");
+    world.look();
+    let long = vec![b'+'; crate::execute::REPLY_LEN_MAX + 1];
+    for (number, answer) in (0..).zip([&long[..], &long[..1000], b":1\r\n"]) {
+        assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(answer)));
+    }
+    world.leaves("*3\r\n+OK\r\n-ERR executed, but the replies would exceed 64 MiB\r\n:1\r\n");
+}

@@ -190,7 +190,7 @@ pub(super) fn keys<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     let namespace = call.session.namespace;
     // Others are to see a transaction at once, and what is asked by a node has no turns.
     let access = &call.access;
-    let is_whole = access.is_holding() || access.is_touring() || call.session.record.id == 0;
+    let is_whole = access.is_holding() || access.is_touring() || call.session.record.is_of_node();
     let map_idx = call.node.newest.idx();
     let begun = call.session.listing.take();
     let begun = begun.filter(|begun| !is_whole && begun.map_idx == map_idx);

@@ -16,10 +16,21 @@ impl<C: Cells> Call<'_, '_, C> {
     ///
     /// [`Failure`] beyond `REPLY_LEN_MAX` bytes.
     pub(super) fn check_reply(&self, start: usize) -> Done {
-        if self.out.bytes.len() - start > REPLY_LEN_MAX {
+        self.check_reply_with(start, 0)
+    }
+
+    /// The same for a reply with `copied_len` bytes of large values ([`Call::copied_len`]).
+    pub(super) fn check_reply_with(&self, start: usize, copied_len: usize) -> Done {
+        if self.out.bytes.len() - start + copied_len > REPLY_LEN_MAX {
             return Err(Failure::text("ERR the reply would exceed 64 MiB, ask for fewer keys"));
         }
         self.check_room(start)
+    }
+
+    /// How many bytes of the large values from insert `first` on will be copied: none for a client, all for another member.
+    pub(super) fn copied_len(&self, first: usize) -> usize {
+        let copied = self.out.inserts[first..].iter().filter(|_| self.session.record.is_of_node());
+        copied.map(|insert| insert.len).sum()
     }
 
     /// Fails when there is no room for the reply that began at `start`, nothing having been changed.

@@ -148,7 +148,7 @@ fn watch<C: Cells>(call: &mut Call<'_, '_, C>) {
     call.reply().bulk(&token.to_bytes());
 }
 
-/// Checks each `CLUSTER KEY-GUARD key token KEEP|END` of a transaction whose shards are held; whether no key was changed.
+/// Checks each `CLUSTER KEY-GUARD key token` of a transaction whose shards are held, and ends its watch; whether no key was changed.
 pub(super) fn guards_hold<C: Cells>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     let mut is_changed = false;
     for (_, args) in
@@ -160,9 +160,7 @@ pub(super) fn guards_hold<C: Cells>(queue: &Queue, call: &mut Call<'_, '_, C>) -
         call.access.write(key.at.slot, |cell, _| {
             cell.reap(key, call.now);
             is_changed |= cell.is_changed(key.at, token);
-            if args.is(4, "end") {
-                cell.end_detached_watch(key.at, token);
-            }
+            cell.end_detached_watch(key.at, token);
         });
     }
     !is_changed

@@ -144,10 +144,13 @@ pub(super) fn mget<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     let count = call.args.len() - 1;
     let start = call.out.bytes.len();
     call.reply().array(count);
+    let mut copied_len = 0;
     for idx in 1..=count {
-        let key = call.key(idx);
+        let (key, inserts) = (call.key(idx), call.out.inserts.len());
         read(call, key);
-        call.check_reply(start)?;
+        // The last value is not counted yet: one may be longer than the limit.
+        call.check_reply_with(start, copied_len)?;
+        copied_len += call.copied_len(inserts);
     }
     Ok(())
 }

@@ -5,7 +5,7 @@
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{Call, Done, Failure, REPLY_LEN_MAX, rounds, run};
+use super::{Call, Done, Failure, REPLIES_TOO_LONG, REPLY_LEN_MAX, rounds, run};
 use crate::cells::{Access, Cells};
 use crate::session::queue::Queue;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
@@ -141,11 +141,12 @@ fn shards_of<C: Cells>(queue: &Queue, call: &Call<'_, '_, C>) -> Vec<usize> {
     let mut shards: Vec<usize> =
         call.session.watched.values().map(|watched| cells.shard_of(watched.at.slot)).collect();
     for (id, args) in queue.iter() {
-        if walks_over_all(id) || rounds::is_internal(id, args) {
+        if walks_over_all(id) {
             return (0..cells.count()).collect();
         }
+        let sub = id.command().subcommand(args.get(1));
         shards.extend(
-            id.command()
+            sub.unwrap_or_else(|| id.command())
                 .key_words(args.len())
                 .map(|idx| cells.shard_of(call.node.hash_seed.key(args.get(idx)).slot)),
         );
@@ -190,7 +191,7 @@ fn execute<C: Cells>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     if is_changed {
         return false;
     }
-    let start = call.out.bytes.len();
+    let (start, mut copied_len) = (call.out.bytes.len(), 0);
     call.reply().array(queue.len());
     for (id, args) in queue.iter() {
         let mark = (call.out.bytes.len(), call.out.inserts.len());
@@ -206,23 +207,20 @@ fn execute<C: Cells>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
             out: &mut *call.out,
         };
         // A command whose reply is one too many has been executed all the same: a transaction is not undone.
-        let done = run(id, &mut inner).and_then(|()| check_replies(call, start));
+        let done = run(id, &mut inner)
+            .and_then(|()| check_replies(call.out.bytes.len() - start + copied_len));
         if let Err(Failure(text)) = done {
             call.out.truncate(mark.0, mark.1);
             call.counts.error(&text);
             call.counts.failed(CallId::of(id, args.get(1)));
             call.reply().error(&text);
         }
+        copied_len += call.copied_len(mark.1);
     }
     true
 }
 
-/// Fails when the replies of a transaction that began at `start` have become too long together.
-fn check_replies<C: Cells>(call: &Call<'_, '_, C>, start: usize) -> Done {
-    if call.out.bytes.len() - start > REPLY_LEN_MAX {
-        return Err(Failure::text(
-            "ERR executed, but the replies of the transaction would exceed 64 MiB",
-        ));
-    }
-    Ok(())
+/// Fails when the replies of a transaction, `len` bytes, have become too long together.
+fn check_replies(len: usize) -> Done {
+    if len > REPLY_LEN_MAX { Err(Failure::text(REPLIES_TOO_LONG)) } else { Ok(()) }
 }

@@ -1,7 +1,7 @@
 //! Writes on several members under one condition: `MSETNX`, and `EXEC` with watched keys.
 //!
 //! The parts are executed phase by phase ([`Phase`]), and the first phase in which one is declined or fails is the last. One
-//! write goes ahead of the others, chosen by slot and not by the order of the arguments: clients that compete for the same keys
+//! write goes ahead of the others, chosen by the keys and not by the order of the arguments: clients that compete for the same keys
 //! meet there, and those that lose have written nothing.
 
 use std::collections::BTreeMap;
@@ -27,9 +27,7 @@ pub(super) enum Phase {
     Check,
     /// The write that decides.
     First,
-    /// Other writes, which check their share of the condition again.
-    Guarded,
-    /// Writes without a condition.
+    /// The other writes.
     Rest,
 }
 
@@ -72,7 +70,7 @@ pub(super) fn begin_msetnx(
     }
     let mut parts = Vec::new();
     for (slot, [check, write]) in slots {
-        let phase = if parts.is_empty() { Phase::First } else { Phase::Guarded };
+        let phase = if parts.is_empty() { Phase::First } else { Phase::Rest };
         parts.push((Phase::Check, Request::read(slot, session.namespace, &check)));
         parts.push((phase, Request::write(slot, session.namespace, &write)));
     }

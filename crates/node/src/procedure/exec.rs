@@ -1,7 +1,8 @@
 //! `EXEC` with watched keys, divided into one transaction for each member.
 //!
 //! A guard (`CLUSTER KEY-GUARD`) in a transaction aborts it if a watched key was changed. Every watched key is checked before
-//! the first write or together with it; one that is written later is checked again with that write.
+//! the first write or together with it. Those that are written must have one primary, which writes first: so a conflict never
+//! leaves a transaction half done.
 
 use std::collections::BTreeSet;
 
@@ -21,6 +22,7 @@ use crate::merge::{Merge, elements, merge};
 use crate::session::queue::Queue;
 use crate::session::resp::{RespSession, Watched};
 use crate::spread::{self, PartOf, Scope, words_of};
+use crate::watch::DETACHED_MIN;
 
 /// How the replies of the members' transactions become that of the client's.
 #[derive(Debug)]
@@ -46,10 +48,7 @@ struct Share<'a> {
     slot: Slot,
     commands: Vec<u8>,
     is_write: bool,
-    /// Its watched keys that the transaction writes.
-    written: Vec<&'a Watched>,
-    /// Its other watched keys.
-    unwritten: Vec<&'a Watched>,
+    watched: Vec<&'a Watched>,
 }
 
 pub(super) fn begin(
@@ -57,17 +56,24 @@ pub(super) fn begin(
     session: &RespSession,
     placement: Placement<'_>,
 ) -> Result<(Procedure, Next), Failure> {
+    if session.watched.len() > DETACHED_MIN {
+        return Err(Failure::owned(format!(
+            "ERR a transaction that involves other nodes can watch at most {DETACHED_MIN} keys"
+        )));
+    }
     let mut written = BTreeSet::new();
     for (id, args) in queue.iter().filter(|(id, _)| id.command().is_write()) {
         written.extend(id.command().key_words(args.len()).map(|idx| args.get(idx)));
     }
-    let mut shares = Vec::new();
+    let (mut shares, mut deciding) = (Vec::new(), None);
     for watched in session.watched.values() {
         let place = place_of(watched.at.slot, &mut shares, placement);
-        if written.contains(&*watched.key) {
-            shares[place].written.push(watched);
-        } else {
-            shares[place].unwritten.push(watched);
+        shares[place].watched.push(watched);
+        if written.contains(&*watched.key) && *deciding.get_or_insert(place) != place {
+            return Err(Failure::text(
+                "ERR keys that a transaction both watches and writes must be on one node: give them one hash tag, as in \
+                 {user1}:a and {user1}:b",
+            ));
         }
     }
     let home = shares.first().map_or(Slot::MIN, |share| share.slot);
@@ -84,15 +90,15 @@ pub(super) fn begin(
         }
     }
     let kind = Kind::Exec(Replies { merge: Merge::Each(commands), places });
-    Ok(Conditional::begin(kind, parts_of(&shares, session.namespace), session.protocol))
+    let first = deciding.or_else(|| shares.iter().position(|share| share.is_write));
+    Ok(Conditional::begin(kind, parts_of(&shares, first, session.namespace), session.protocol))
 }
 
 /// The number of the share that has `slot`, which is added if there is none.
 fn place_of(slot: Slot, shares: &mut Vec<Share<'_>>, placement: Placement<'_>) -> usize {
     let found = shares.iter().position(|share| placement.together(&[share.slot, slot]).is_some());
     found.unwrap_or_else(|| {
-        let (commands, written, unwritten) = Default::default();
-        shares.push(Share { slot, commands, is_write: false, written, unwritten });
+        shares.push(Share { slot, commands: Vec::new(), is_write: false, watched: Vec::new() });
         shares.len() - 1
     })
 }
@@ -103,11 +109,10 @@ fn split(
     home: Slot,
     placement: Placement<'_>,
 ) -> Result<(Vec<PartOf>, Merge), Failure> {
-    use CommandId::{Echo, Ping, Time, Unwatch};
     let slot = match spread::scope(id, args, placement.seed) {
         Scope::Slot(slot) => Some(slot),
         Scope::Slots(slots) => placement.together(&slots),
-        Scope::Session if matches!(id, Echo | Ping | Time | Unwatch) => Some(home),
+        Scope::Session if spread::is_answered_anywhere(id) => Some(home),
         Scope::Session | Scope::Everywhere => {
             return Err(Failure::owned(format!(
                 "ERR '{}' cannot be in a transaction with watched keys that involves other nodes",
@@ -121,42 +126,32 @@ fn split(
     }
 }
 
-/// The transaction of each share, in their order, and behind these the checks of those that do not write first.
-fn parts_of(shares: &[Share<'_>], namespace: NamespaceId) -> Vec<(Phase, Request)> {
-    let rank = |share: &&Share<'_>| {
-        let lowest = share.written.iter().map(|watched| watched.at.slot).min();
-        (lowest.is_none(), lowest)
-    };
-    let first = shares.iter().filter(|share| share.is_write).min_by_key(rank).map(|it| it.slot);
+/// The transaction of each share, in their order, and behind these the checks of those that write after the `first`.
+fn parts_of(
+    shares: &[Share<'_>],
+    first: Option<usize>,
+    namespace: NamespaceId,
+) -> Vec<(Phase, Request)> {
     let (mut parts, mut checks) = (Vec::new(), Vec::new());
-    for Share { slot, commands, is_write, written, unwritten } in shares {
-        let part = |phase, pieces: &[&[u8]]| {
+    for (place, Share { slot, commands, is_write, watched }) in shares.iter().enumerate() {
+        let part = |phase, commands: &[u8], guarded: &[&Watched]| {
             let mut bytes = words_of(&[b"MULTI"]);
-            pieces.iter().for_each(|piece| bytes.extend_from_slice(piece));
+            bytes.extend_from_slice(commands);
+            for Watched { key, token, .. } in guarded {
+                command(&mut bytes, &[b"CLUSTER", b"KEY-GUARD", key, &token.to_bytes()]);
+            }
             command(&mut bytes, &[b"EXEC"]);
             (phase, Request { slot: *slot, namespace, bytes, is_write: phase != Phase::Check })
         };
-        let (of_written, of_others) = (guards(written, b"END"), guards(unwritten, b"END"));
-        if !is_write || first == Some(*slot) {
-            let phase = if *is_write { Phase::First } else { Phase::Check };
-            parts.push(part(phase, &[commands, &of_written, &of_others]));
-            continue;
-        }
-        let phase = if written.is_empty() { Phase::Rest } else { Phase::Guarded };
-        parts.push(part(phase, &[commands, &of_written]));
-        if !written.is_empty() || !unwritten.is_empty() {
-            checks.push(part(Phase::Check, &[&guards(written, b"KEEP"), &of_others]));
+        if !is_write {
+            parts.push(part(Phase::Check, commands, watched));
+        } else if first == Some(place) {
+            parts.push(part(Phase::First, commands, watched));
+        } else {
+            parts.push(part(Phase::Rest, commands, &[]));
+            checks.extend((!watched.is_empty()).then(|| part(Phase::Check, &[], watched)));
         }
     }
     parts.append(&mut checks);
     parts
-}
-
-/// The guards of these keys; `then` says what becomes of their watches.
-fn guards(keys: &[&Watched], then: &[u8]) -> Vec<u8> {
-    let mut bytes = Vec::new();
-    for Watched { key, token, .. } in keys {
-        command(&mut bytes, &[b"CLUSTER", b"KEY-GUARD", key, &token.to_bytes(), then]);
-    }
-    bytes
 }

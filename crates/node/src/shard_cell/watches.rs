@@ -7,7 +7,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use super::{Key, ShardCell};
-use crate::watch::{DETACHED_MAX, Issuer, Token};
+use crate::watch::{DETACHED_MAX, DETACHED_MIN, Issuer, Token};
 
 impl ShardCell {
     /// Begins to watch `key`: the token to ask [`ShardCell::is_changed`] with.
@@ -24,7 +24,8 @@ impl ShardCell {
 
     /// Has a watch of this shard go on without a session, for a limited time.
     pub fn detach_watch(&mut self, at: KeyHash, token: Token, now: Now) {
-        self.log.watches.detach(at, token, now.instant, DETACHED_MAX >> self.log.shards_log2);
+        let count_max = DETACHED_MIN.max(DETACHED_MAX >> self.log.shards_log2);
+        self.log.watches.detach(at, token, now.instant, count_max);
     }
 
     /// Ends a detached watch, if this shard has it.

@@ -12,7 +12,7 @@ use crate::procedure::{Next, Placement, Procedure};
 use crate::session::queue::Queue;
 use crate::session::resp::RespSession;
 use crate::shard_cell::Key;
-use crate::watch::{DETACHED_LIFE, DETACHED_MAX, Issuer};
+use crate::watch::{DETACHED_LIFE, DETACHED_MAX, DETACHED_MIN, Issuer};
 
 /// What happens in a round.
 #[derive(Clone, Copy)]
@@ -181,7 +181,7 @@ fn msetnx_overwrites_nothing() {
 #[test]
 fn any_change_before_exec_aborts_even_if_it_was_undone() {
     for change in ["SET a 1", "EXPIRE a 9; PERSIST a", "SET b 1; DEL b", "FLUSHDB; SET a 1"] {
-        for queued in ["SET c 5", "MSET a 5 b 5 c 5", "INCR a", "GET c"] {
+        for queued in ["SET c 5", "MSET a 5 c 5", "INCR a", "GET c"] {
             check(&format!("WATCH a b; {queued}"), &[Other(change)], "*-1", "1 _ _");
         }
     }
@@ -190,13 +190,13 @@ fn any_change_before_exec_aborts_even_if_it_was_undone() {
 
 #[test]
 fn a_watched_key_is_checked_with_its_write() {
-    let all = "WATCH a b; MSET a 5 b 6 c 7; PING; MGET c a";
+    let all = "WATCH b d; MSET a 5 b 6 c 7; PING; MGET c a";
     check(all, &[], "*3 +OK +PONG *2 7 5", "5 6 7");
     check(all, &[Calm, Other("SET b 2")], "*-1", "1 2 _");
-    check(all, &[Calm, Calm, Other("SET a 2")], "-INDOUBT 1 of 3 parts", "2 6 _");
+    check(all, &[Calm, Calm, Other("SET b 2")], "*3", "5 2 7");
     check(all, &[Refused], "-TRYAGAIN", "1 _ _");
     check(all, &[Calm, Lost], "-INDOUBT 0 of 3 parts were done, 1 in doubt", "1 6 _");
-    check(all, &[Calm, Calm, Calm, Refused], "-INDOUBT 2 of 3 parts", "5 6 _");
+    check(all, &[Calm, Calm, Refused], "-INDOUBT 1 of 3 parts", "1 6 _");
     check("WATCH a b; MSET a 5 c 7", &[Calm, Other("SET a 2")], "*-1", "2 _ _");
 }
 
@@ -205,6 +205,19 @@ fn a_transaction_that_cannot_be_divided_is_refused_whole() {
     for command in ["RENAME a b", "FLUSHDB", "SELECT 1"] {
         check(&format!("WATCH a; SET c 5; {command}"), &[], "-ERR ", "1 _ _");
     }
+    check("WATCH a b; DECR a; INCR b", &[], "-ERR keys that a transaction both", "1 _ _");
+    let keys: Vec<_> = (0..DETACHED_MIN).map(|number| format!("{{a}}{number}")).collect();
+    check(&format!("WATCH {}; INCR a", keys.join(" ")), &[], "*1", "2 _ _");
+    check(&format!("WATCH a {}; INCR a", keys.join(" ")), &[], "-ERR a transaction", "1 _ _");
+}
+
+#[test]
+fn rounds_work_although_their_commands_are_disabled_for_clients() {
+    let mut cluster = Cluster::new("SET a 1");
+    let names = ["CLUSTER", "EXISTS"].map(str::to_owned);
+    cluster.world.node.disabled_commands = Disabled::of(&names).expect("they are commands");
+    assert_eq!(cluster.run("RENAME a b", &[]), "+OK");
+    assert_eq!(cluster.run("MSETNX a 1 c 1", &[]), ":1");
 }
 
 #[test]
@@ -214,7 +227,7 @@ fn detached_watches_end_with_their_transaction() {
     assert!(cluster.client.watched.is_empty());
     cluster.run("WATCH a b c a", &[]);
     assert_eq!(cluster.watched(), 3);
-    assert_eq!(cluster.exec("MSET a 1 b 2", &[]), "*1 +OK");
+    assert_eq!(cluster.exec("MSET a 1 {b}other 2", &[]), "*1 +OK");
     assert_eq!(cluster.watched(), 0);
 }
 

@@ -7,7 +7,7 @@ use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_wire::http::decode::{Decoder, Method, Plain, Refusal};
 use ringhold_wire::resp::decode::{DecodeError, Decoded, Limits};
 use ringhold_wire::resp::inline::words;
-use ringhold_wire::resp::table::find;
+use ringhold_wire::resp::table::{CommandId, find};
 
 use super::{COMMAND_LEN_MAX, READ_LEN, Request, SHARED_LEFTOVER_MAX, Turn, What};
 use crate::execute::http;
@@ -119,7 +119,8 @@ fn push_resp(
     args: Range<usize>,
 ) {
     let Some(name) = turn.ranges.get(args.start) else { return };
-    let command = find(&turn.input[name.clone()]).filter(|id| !node.disabled_commands.has(*id));
+    let command = find(&turn.input[name.clone()])
+        .filter(|&id| !node.disabled_commands.has(id) || is_of_round(id, session));
     let mut key = None;
     if let Some(command) = command.filter(|id| id.is_keyed())
         && let Some(word) = turn.ranges.get(args.start + 1)
@@ -129,6 +130,12 @@ fn push_resp(
     }
     let what = What::Resp { args, command, key, namespace: session.namespace, is_inline: false };
     turn.requests.push(Request::new(start, what));
+}
+
+/// Whether a member may have made this command of another one ([`crate::procedure`]).
+#[cold]
+fn is_of_round(id: CommandId, session: &RespSession) -> bool {
+    session.record.is_of_node() && matches!(id, CommandId::Cluster | CommandId::Exists)
 }
 
 /// Where `key` belongs. One that is over the limit is no key: it has no memory to fetch, and its command is refused.

@@ -459,8 +459,7 @@ impl Turn {
                 let args = Args { input, ranges: &self.ranges[args.clone()] };
                 let incoming = session.incoming.take();
                 let mut large = incoming.map_or_else(Vec::new, |incoming| incoming.into_args());
-                // What this node itself asks, or another for its client, is nobody's connection here.
-                let may_exceed = session.is_first || resp.record.id == 0;
+                let may_exceed = session.is_first || resp.record.is_of_node();
                 let call = execute::Call {
                     node,
                     session: resp,

@@ -511,7 +511,7 @@ fn what_a_transaction_holds_and_answers_is_bounded() {
     for _ in 0..8 {
         client.expect(&reply);
     }
-    let refused = "-ERR executed, but the replies of the transaction would exceed 64 MiB\r\n";
+    let refused = "-ERR executed, but the replies would exceed 64 MiB\r\n";
     client.expect(format!("{refused}{refused}+OK\r\n"));
     client.check("GET after\r\n", "$1\r\n1\r\n");
     let words = vec!["client"; 100_000];

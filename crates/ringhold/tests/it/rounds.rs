@@ -56,11 +56,15 @@ fn pipelined_commands_answer_as_on_one_node_wherever_their_keys_are() {
             ("COPY @b @a DB 1; SELECT 1; GETDEL @a; SELECT 0", ":1; +OK; $1; 6; +OK"),
             ("COPY @b @a NOW", "-ERR syntax error"),
             ("MSETNX @a 1 @b 1; DEL @a @b; MSETNX @a 1 @b 2; INCR @b", ":0; :1; :1; :3"),
-            ("WATCH @a; WATCH @b @a; MULTI; INCR @a; INCR @b", "+OK; +OK; +OK; +QUEUED; +QUEUED"),
+            (
+                "WATCH @a; WATCH {@b}other @a; MULTI; INCR @a; INCR @b",
+                "+OK; +OK; +OK; +QUEUED; +QUEUED",
+            ),
             ("EXEC; INCR @a", "*2; :2; :4; :3"),
             ("WATCH @a; INCR @a; WATCH @a; MULTI; DEL @b; EXEC", "+OK; :4; +OK; +OK; +QUEUED; *-1"),
             ("WATCH @a; INCR @a; UNWATCH; WATCH @b; MULTI; EXEC", "+OK; :5; +OK; +OK; +OK; *0"),
             ("WATCH @a; INCR @a; SELECT 1; MULTI; EXEC; SELECT 0", "+OK; :6; +OK; +OK; *-1; +OK"),
+            ("MULTI; EXISTS @a @b; PING; EXEC", "+OK; +QUEUED; +QUEUED; *2; :2; +PONG"),
             ("CLUSTER KEY-EXPORT @a", "-ERR only the nodes of a cluster send this command"),
             ("CLIENT REPLY SKIP; RENAME @a @b; DEL @a @b", ":1"),
         ];
@@ -187,5 +191,15 @@ fn a_long_transaction_of_another_node_is_executed() {
     (0..COUNT / 1000).for_each(|_| check(client, &commands, &["+QUEUED"; 1000].join("; ")));
     check(client, "EXEC", &format!("*{COUNT}"));
     (1..=COUNT).for_each(|count| assert_eq!(client.line(), format!(":{count}")));
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn large_values_count_in_the_limit_of_a_reply_that_travels() {
+    let nodes = trio();
+    let ([key], client) = (keys_of(&nodes[1]), &mut resp(&nodes[0]));
+    check(client, &format!("SETRANGE {key} 999999 x"), ":1000000");
+    let refusal = "-ERR the reply would exceed 64 MiB, ask for fewer keys";
+    check(client, &format!("MGET{}", format!(" {key}").repeat(100)), refusal);
     nodes.into_iter().for_each(Node::stop);
 }

@@ -170,7 +170,7 @@ const SYNTAXES: &[(&str, &str, &str)] = &[
     ("cluster|info", "", SLOTS),
     ("cluster|key-delete", "key expected", ONE),
     ("cluster|key-export", "key", ONE),
-    ("cluster|key-guard", "key token <KEEP | END>", ONE),
+    ("cluster|key-guard", "key token", ONE),
     ("cluster|key-import", "key expected header value", ONE),
     ("cluster|key-watch", "key", ONE),
     ("cluster|keyslot", "key", ONE),

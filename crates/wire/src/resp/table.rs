@@ -435,7 +435,7 @@ const CLUSTER: &[Command] = subcommands! { Cluster Cluster
     "cluster|info"            2 LS, "3.0.0" VOLATILE, "Describes the state of the cluster.";
     "cluster|key-delete"      4 ADMIN.and(W), CHANGE_SECOND, "8.2.0" &[], "Between nodes only: deletes an entry that has not changed.";
     "cluster|key-export"      3 ADMIN, LOOK_SECOND, "8.2.0" &[], "Between nodes only: returns an entry with its metadata.";
-    "cluster|key-guard"       5 ADMIN, LOOK_SECOND, "8.2.0" &[], "Between nodes only: aborts its transaction if a watched key has changed.";
+    "cluster|key-guard"       4 ADMIN, LOOK_SECOND, "8.2.0" &[], "Between nodes only: aborts its transaction if a watched key has changed.";
     "cluster|key-import"      6 ADMIN.and(WM), CHANGE_SECOND, "8.2.0" &[], "Between nodes only: writes an entry with its metadata to a key that has not changed.";
     "cluster|key-watch"       3 ADMIN, LOOK_SECOND, "8.2.0" &[], "Between nodes only: watches a key for a client of another node.";
     "cluster|keyslot"         3 LS, "3.0.0" &[], "Returns the slot of a key.";
