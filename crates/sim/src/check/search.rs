@@ -11,8 +11,13 @@
 //! the same but for their time the earlier is taken first: without these two rules each act in doubt would double the work. A key may *vanish* from the moment its value says: right before an act, if that moment is before
 //! every response left. Vanishing later than possible is never worse than earlier, because nobody looks in between.
 //!
+//! Two more rules lose no order. An act that only observes, and agrees with what the key holds, is taken at once and nothing else is
+//! tried: any order stays valid when it is moved to the front. An act in doubt is neither taken where it changes nothing nor overwritten
+//! unobserved: any order stays valid without it.
+//!
 //! Cost: O(n) steps for a history without doubt and with few operations at a time; exponential at worst, so bounded.
 
+use core::cmp::Reverse;
 use core::hash::{BuildHasherDefault, Hasher};
 use std::collections::BTreeMap;
 
@@ -147,7 +152,6 @@ struct Place {
 struct Taken {
     place: usize,
     before: State,
-    has_vanished: bool,
 }
 
 struct Search {
@@ -169,6 +173,8 @@ struct Search {
 struct Configuration {
     done: u128,
     state: State,
+    /// Whether the last act was one in doubt.
+    is_after_doubt: bool,
 }
 
 impl Search {
@@ -217,36 +223,59 @@ impl Search {
 
     fn run(&mut self, steps_max: u64) -> Verdict {
         let mut steps = 0;
-        let mut at = self.places[0].next;
-        let mut may_stay = true; // false: the act at `at` was tried without vanishing
+        // What is left to try, of all steps that were taken; `None` is where those of one step begin.
+        let mut choices = Vec::new();
+        self.list_choices(&mut choices);
         while self.certain_left > 0 {
             steps += 1;
             if steps > steps_max {
                 return Verdict::Undecided;
             }
-            if self.is_barrier(at) {
+            if let Some((at, has_vanished)) = choices.pop().flatten() {
+                if self.try_take(at, has_vanished) {
+                    choices.push(None);
+                    self.list_choices(&mut choices);
+                }
+            } else {
                 let Some(taken) = self.taken.pop() else { return Verdict::No };
                 self.take_back(taken);
-                // The same act after the key vanished, or the next act.
-                may_stay = false;
-                at = taken.place;
-                if taken.has_vanished {
-                    at = self.places[at].next;
-                    may_stay = true;
-                }
-                continue;
             }
-            let is_taken = (may_stay && self.try_take(at, false)) || self.try_take(at, true);
-            at = if is_taken { self.places[0].next } else { self.places[at].next };
-            may_stay = true;
         }
         Verdict::Yes
     }
 
-    /// Whether no act from this place on may come next: a certain response, or the end.
-    fn is_barrier(&self, at: usize) -> bool {
-        let place = self.places[at];
-        place.is_response && (place.at != u64::MAX || at == self.places.len() - 1)
+    /// Appends the places whose acts may come next, each with whether the key vanishes before it; the most likely one last.
+    fn list_choices(&self, choices: &mut Vec<Option<(usize, bool)>>) {
+        let places =
+            core::iter::successors(Some(self.places[0].next), |&at| Some(self.places[at].next));
+        let open = places.take_while(|&at| !self.places[at].is_response);
+        let act_at = |at: usize| &self.acts[self.places[at].act];
+        let is_satisfied = |&at: &usize| {
+            let is_observer = matches!(
+                act_at(at).act,
+                Act::Read(_) | Act::CasRefused(_) | Act::Delete(Some(false))
+            );
+            is_observer
+                && act_at(at).returned != Moment::NEVER
+                && self.state.after(act_at(at)).is_some()
+        };
+        if let Some(at) = open.clone().find(is_satisfied) {
+            return choices.push(Some((at, false)));
+        }
+        let is_after_doubt =
+            self.taken.last().is_some_and(|taken| act_at(taken.place).returned == Moment::NEVER);
+        let may_vanish = self.state.value != 0 && self.state.vanishes_from <= self.first_response();
+        let from = choices.len();
+        for at in open {
+            let is_blind = matches!(act_at(at).act, Act::Write(_) | Act::Delete(None));
+            if may_vanish && !is_blind {
+                choices.push(Some((at, true)));
+            }
+            if !(is_blind && is_after_doubt) {
+                choices.push(Some((at, false)));
+            }
+        }
+        choices[from..].sort_by_key(|choice| Reverse(choice.map(|(at, _)| act_at(at).returned)));
     }
 
     /// The time of the first response left: everything that comes next comes before it.
@@ -261,26 +290,20 @@ impl Search {
     /// Takes the act at a place as the next one, if it answers so and leads somewhere new.
     fn try_take(&mut self, at: usize, has_vanished: bool) -> bool {
         let place = self.places[at];
-        if place.is_response {
-            return false; // of an act in doubt
-        }
         if self.twins[place.act].is_some_and(|twin| !self.is_done[twin]) {
             return false;
         }
-        let mut from = self.state;
-        if has_vanished {
-            if from.value == 0 || from.vanishes_from > self.first_response() {
-                return false;
-            }
-            from = State::ABSENT;
-        }
+        let from = if has_vanished { State::ABSENT } else { self.state };
         let act = &self.acts[place.act];
         let Some(state) = from.after(act) else { return false };
         let done = self.done ^ self.zobrist[place.act];
-        if !self.seen.insert(Configuration { done, state }) {
+        let is_after_doubt = act.returned == Moment::NEVER;
+        if is_after_doubt && state == from
+            || !self.seen.insert(Configuration { done, state, is_after_doubt })
+        {
             return false;
         }
-        self.taken.push(Taken { place: at, before: self.state, has_vanished });
+        self.taken.push(Taken { place: at, before: self.state });
         self.certain_left -= usize::from(act.returned != Moment::NEVER);
         self.done = done;
         self.is_done[place.act] = true;
