@@ -6,6 +6,7 @@
 pub mod balance;
 pub mod changes;
 pub mod client;
+pub mod conditions;
 pub mod copies;
 pub mod coverage;
 pub mod faults;
@@ -17,7 +18,8 @@ pub mod trace;
 pub mod worker;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 use std::sync::LazyLock;
 
 use ringhold_cluster::meta::MetaLog;
@@ -30,13 +32,13 @@ use ringhold_types::time::Duration;
 
 use crate::check::Anomaly;
 use crate::cluster::client::Client;
+use crate::cluster::conditions::{Conditions, RATE};
 use crate::cluster::coverage::{MINIMUMS, MINIMUMS_LIBRARY, MINIMUMS_TIGHT};
-use crate::cluster::faults::{Faults, Scene};
+use crate::cluster::faults::{Fault, Faults, Scene};
 use crate::cluster::node::{Design, Node, Successor};
 use crate::cluster::operator::Operator;
 use crate::coverage::Minimum;
 use crate::faults::{FaultKind, KindSet};
-use crate::history::Key;
 use crate::host::Kind;
 use crate::machine::{Birth, HostId, Machine};
 use crate::swarm::{Mix, Mode, Profile};
@@ -125,6 +127,9 @@ pub struct Cluster {
     /// What its nodes are made of.
     design: Option<Design>,
     faults: Faults,
+    /// The faults that this seed has for certain, and from when on each is due.
+    planned: VecDeque<(Moment, Fault)>,
+    conditions: Rc<Conditions>,
 }
 
 /// The cluster, as it can be run by name.
@@ -177,13 +182,16 @@ const WEIGHTS: Weights = Weights {
     apart_percent: 30,
     has_watches: true,
     has_leases: false,
-    long_per_mille: 10,
     hot_percent: 0,
 };
 /// In half of the runs so many hundredths of all operations read one key, which is answered everywhere then.
 const HOT_PERCENT: u64 = 40;
-/// Where memory is tight so many thousandths of the values are long.
-const LONG_TIGHT: u64 = 400;
+/// Clients that only read, and only while the others are held up: enough for the whole rate.
+const PROBES: u32 = 18;
+/// In so many hundredths of the seeds memory is tight for a while.
+const SQUEEZED_PERCENT: u64 = 50;
+/// That comes late: from then on the checker has to accept that any key is gone.
+const SQUEEZE_FROM: Duration = Duration::from_secs(28);
 /// Nodes from this one on may come late, within this time.
 const LATE_FROM: u32 = 3;
 const LATE_MAX: Duration = Duration::from_secs(10);
@@ -220,6 +228,51 @@ fn nodes(world: &World) -> impl Iterator<Item = &Node> {
 }
 
 impl Cluster {
+    fn add_clients(&self, world: &mut World, mix: &Mix, weights: Weights) {
+        let Mix { nodes, keys, think, clients, .. } = *mix;
+        let is_library = self.form == Form::Library;
+        let probes = if self.form == Form::OneLink { 0 } else { PROBES };
+        for number in 0..clients + probes {
+            let conditions = Rc::clone(&self.conditions);
+            let is_probe = number >= clients;
+            let weights = if is_probe { weights.of_reads() } else { weights };
+            let factory = move |birth: &Birth<'_>| -> Box<dyn Machine> {
+                let source = Source::new(birth.seed, number, keys, weights);
+                let client =
+                    Client::new(birth.seed, source, (number, nodes), think, Rc::clone(&conditions));
+                Box::new(match (is_probe, is_library) {
+                    (true, _) => client.into_probe(),
+                    (false, true) => client.of_the_library(keys),
+                    (false, false) => client,
+                })
+            };
+            world.add_host(Kind::Client, Box::new(factory));
+        }
+    }
+
+    /// Draws the faults that the seed has for certain.
+    fn plan(&mut self, prng: &mut Prng) {
+        if self.form == Form::Common && prng.chance(SQUEEZED_PERCENT, 100) {
+            self.planned.push_back((Moment::ZERO.after(SQUEEZE_FROM), Fault::Squeeze));
+        }
+    }
+
+    fn scene(&self, world: &World) -> Option<Scene> {
+        let is_there = |host: &HostId| {
+            let node = world.host(*host).machine::<Node>();
+            node.is_some_and(|node| !node.is_to_come()) && !world.host(*host).is_paused()
+        };
+        let nodes: Vec<HostId> = world.of_kind(Kind::Node).filter(is_there).collect();
+        let leader = self.favourite(world).filter(is_there);
+        let is_sole = |host: &HostId| {
+            let log = world.host(*host).machine::<Node>().and_then(|node| node.core().log());
+            log.is_some_and(|log| log.membership().voters.len() == 1)
+        };
+        let decides_alone = leader.filter(is_sole);
+        let is_one_at_a_time = self.mode == Some(Mode::OneAtATime);
+        Some(Scene { nodes, leader, decides_alone, design: self.design.clone()?, is_one_at_a_time })
+    }
+
     fn is_whole(&self, world: &World) -> bool {
         let to_come = nodes(world).filter(|node| node.is_to_come()).count();
         let hosts = world.of_kind(Kind::Node).count() - to_come;
@@ -234,7 +287,8 @@ impl Cluster {
         let leads = |node: &&&Node| node.core().log().is_some_and(MetaLog::is_established);
         let log = live.iter().find(leads).and_then(|node| node.core().log());
         // A voter that was replaced by a new node is missing until another one votes in its place.
-        let is_renamed = self.design.is_some_and(|design| design.successor == Successor::NewNode);
+        let is_renamed =
+            self.design.as_ref().is_some_and(|design| design.successor == Successor::NewNode);
         let voters_min = if is_renamed { VOTERS_RENAMED_MIN } else { 1 };
         let is_decided_by_all = log.is_some_and(|log| {
             let voters = &log.membership().voters;
@@ -290,7 +344,7 @@ impl System for Cluster {
             },
             clients: [8, 24],
             keys: [200, KEYS_MAX],
-            operations_per_second: 1000,
+            operations_per_second: RATE,
             kinds: if self.form == Form::OneLink { links } else { kinds() },
             duration: Duration::from_secs(36),
             heal_max: Duration::from_secs(30),
@@ -300,9 +354,9 @@ impl System for Cluster {
 
     fn build(&mut self, world: &mut World, mix: &Mix) {
         self.mode = Some(mix.mode);
-        let (hosts, keys, think) = (mix.nodes, mix.keys, mix.think);
+        let hosts = mix.nodes;
         let slots = if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { SLOTS_FEW };
-        let (is_tight, has_own) = (self.form == Form::Tight, mix.kinds.has(FaultKind::Own));
+        let has_own = mix.kinds.has(FaultKind::Own);
         // Where a majority of those that decide is replaced at once, an operator has to help.
         let is_renamed = self.form == Form::Common
             && mix.mode == Mode::OneAtATime
@@ -313,23 +367,20 @@ impl System for Cluster {
         let design = Design {
             hosts,
             slots,
-            is_tight,
+            conditions: Rc::clone(&self.conditions),
             successor: if is_renamed { Successor::NewNode } else { Successor::SameNode },
             begins_after: Duration::ZERO,
             name_of: None,
             is_staggered: has_own,
             witness: (self.form == Form::Witness).then_some(WITNESS),
         };
-        self.design = Some(design);
+        self.design = Some(design.clone());
         let mut prng = Prng::new(mix.seed);
         for host in 0..hosts {
             let is_late = host >= LATE_FROM && prng.chance(1, 3);
             let late = if is_late { prng.below(nanos(LATE_MAX)) } else { 0 };
             let begins_after = Duration::from_nanos(late);
-            let design = Design { begins_after, ..design };
-            let factory =
-                move |birth: &Birth<'_>| -> Box<dyn Machine> { Box::new(Node::new(birth, design)) };
-            world.add_host(Kind::Node, Box::new(factory));
+            world.add_host(Kind::Node, Design { begins_after, ..design.clone() }.into_factory());
         }
         if prng.chance(1, 2) && self.form != Form::OneLink && !is_renamed {
             let nodes = u8::try_from(hosts).expect("few nodes");
@@ -338,23 +389,17 @@ impl System for Cluster {
             };
             world.add_host(Kind::Client, Box::new(factory));
         }
-        let mut weights = Weights { has_leases: has_own, ..WEIGHTS };
-        if is_tight {
-            weights.long_per_mille = LONG_TIGHT;
-            (0..keys).for_each(|key| world.history_mut().may_evict(Key(key), Moment::ZERO));
+        if self.form == Form::Tight {
+            faults::tighten(world, &self.conditions);
         }
-        if prng.chance(1, 2) {
-            weights.hot_percent = HOT_PERCENT;
-        }
-        let is_library = self.form == Form::Library;
-        for number in 0..mix.clients {
-            let factory = move |birth: &Birth<'_>| -> Box<dyn Machine> {
-                let source = Source::new(birth.seed, number, keys, weights);
-                let client = Client::new(birth.seed, source, (number, hosts), think);
-                Box::new(if is_library { client.of_the_library(keys) } else { client })
-            };
-            world.add_host(Kind::Client, Box::new(factory));
-        }
+        let hot_percent = if prng.chance(1, 2) { HOT_PERCENT } else { 0 };
+        self.add_clients(world, mix, Weights { has_leases: has_own, hot_percent, ..WEIGHTS });
+        self.plan(&mut prng);
+    }
+
+    fn sample(&mut self, world: &mut World) -> Result<(), Anomaly> {
+        self.conditions.measure(world);
+        Ok(())
     }
 
     /// Every slot is served by a primary with all its copies, everybody knows the same map and hears the others directly, and
@@ -376,20 +421,16 @@ impl System for Cluster {
     }
 
     fn own_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
-        let is_there = |host: &HostId| {
-            let node = world.host(*host).machine::<Node>();
-            node.is_some_and(|node| !node.is_to_come()) && !world.host(*host).is_paused()
-        };
-        let nodes: Vec<HostId> = world.of_kind(Kind::Node).filter(is_there).collect();
-        let leader = self.favourite(world).filter(is_there);
-        let is_sole = |host: &HostId| {
-            let log = world.host(*host).machine::<Node>().and_then(|node| node.core().log());
-            log.is_some_and(|log| log.membership().voters.len() == 1)
-        };
-        let decides_alone = leader.filter(is_sole);
-        let is_one_at_a_time = self.mode == Some(Mode::OneAtATime);
-        let scene = Scene { nodes, leader, decides_alone, design: self.design?, is_one_at_a_time };
-        self.faults.begin(world, &scene, prng)
+        let scene = self.scene(world)?;
+        self.faults.begin_any(world, &scene, prng)
+    }
+
+    fn planned_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
+        let &(_, fault) = self.planned.front().filter(|planned| planned.0 <= world.now())?;
+        let scene = self.scene(world)?;
+        let number = self.faults.begin(world, &scene, fault, prng)?;
+        self.planned.pop_front();
+        Some(number)
     }
 
     fn own_length(&self, fault: u32) -> Option<Duration> {
@@ -426,7 +467,7 @@ impl System for Cluster {
 
     fn minimums(&self) -> &'static [Minimum] {
         match self.form {
-            Form::Common => &MINIMUMS,
+            Form::Common => MINIMUMS,
             Form::Library => &MINIMUMS_LIBRARY,
             Form::Tight => &MINIMUMS_TIGHT,
             Form::Pair | Form::Witness | Form::OneLink => &[],

@@ -23,6 +23,17 @@ impl Digest {
     /// Adds bytes, and how many there were.
     pub fn add_bytes(&mut self, bytes: &[u8]) {
         self.add(bytes.len() as u64);
+        // Four words at a time, which do not wait for each other.
+        let (blocks, bytes) = bytes.as_chunks::<32>();
+        let mut lanes = [0_u64; 4];
+        for block in blocks {
+            for (lane, word) in lanes.iter_mut().zip(block.as_chunks().0) {
+                *lane = (*lane ^ u64::from_le_bytes(*word)).wrapping_mul(FACTOR).rotate_left(29);
+            }
+        }
+        if !blocks.is_empty() {
+            lanes.into_iter().for_each(|lane| self.add(lane));
+        }
         let chunks = bytes.chunks_exact(8);
         let mut tail = [0; 8];
         let rest = chunks.remainder();

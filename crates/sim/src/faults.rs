@@ -330,6 +330,9 @@ impl Injector {
 
     /// Draws a fault and lets it happen; nothing if its victim is already struck.
     fn inject(&mut self, world: &mut World, system: &mut dyn System) {
+        if let Some(fault) = system.planned_fault(world, &mut self.prng) {
+            return self.begin(world, system, FaultKind::Own, Repair::Own(fault));
+        }
         if self.kinds.is_empty() {
             return;
         }
@@ -348,6 +351,11 @@ impl Injector {
         }
         let Some(repair) = self.strike(world, system, kind, [victim, other]) else { return };
         world.cover(kind.event());
+        self.begin(world, system, kind, repair);
+    }
+
+    /// Sets the time at which a fault that has just struck is repaired.
+    fn begin(&mut self, world: &World, system: &dyn System, kind: FaultKind, repair: Repair) {
         let drawn = 10 * MILLISECOND + self.prng.below(nanos(self.length_max));
         let fixed = if let Repair::Own(fault) = repair { system.own_length(fault) } else { None };
         let length = fixed.map_or(drawn, nanos);

@@ -56,6 +56,7 @@ pub mod network;
 pub mod queue;
 pub mod registers;
 pub mod runner;
+pub mod scale;
 pub mod seeds;
 pub mod swarm;
 pub mod system;

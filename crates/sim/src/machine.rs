@@ -276,6 +276,11 @@ impl Outputs {
 pub trait Machine: Any {
     /// Applies one input. `now` was read after the input was received; it never goes back within a life.
     fn step(&mut self, now: Now, input: Input<'_>, out: &mut Outputs);
+
+    /// It is given one tick in so many: a machine that asks for its wake-ups needs few.
+    fn tick_stride(&self) -> u32 {
+        1
+    }
 }
 
 impl dyn Machine {

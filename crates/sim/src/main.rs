@@ -5,7 +5,7 @@
 #![expect(clippy::print_stdout, reason = "a command that reports")]
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +22,9 @@ use ringhold_sim::seeds;
 use ringhold_sim::swarm::{Mode, Overrides};
 use ringhold_sim::system::Entry;
 use ringhold_sim::{cluster, registers};
+
+/// A long run says how far it is after so many seeds.
+const SEEDS_PER_PROGRESS: u64 = 500;
 
 /// Simulates hosts, network, disks and clients from seeds.
 #[derive(Debug, Parser)]
@@ -55,9 +58,12 @@ struct Args {
     /// Make each failing seed smaller
     #[arg(long)]
     minimize: bool,
-    /// Go on after this many anomalies
-    #[arg(long, default_value_t = 5)]
-    anomalies_max: u64,
+    /// Stop after this many anomalies; without it all seeds run
+    #[arg(long)]
+    anomalies_max: Option<u64>,
+    /// Stop once so many seeds have counted, and fail if the range has fewer; coverage is then that of counted seeds
+    #[arg(long, value_name = "SEEDS")]
+    counted: Option<u64>,
     /// Fail if an event that the system names happens in too few seeds
     #[arg(long)]
     coverage: bool,
@@ -156,8 +162,13 @@ fn run_kept(path: &PathBuf, args: &Args) -> anyhow::Result<bool> {
 struct Totals {
     seeds: u64,
     anomalies: u64,
-    kinds: BTreeMap<&'static str, u64>,
-    first: Option<u64>,
+    /// The seeds with each kind of anomaly.
+    kinds: BTreeMap<&'static str, BTreeSet<u64>>,
+    /// Seeds that count, with one fault at a time and in chaos.
+    counted: [u64; 2],
+    counted_s: f64,
+    /// Seeds that do not, by the reason.
+    uncounted: BTreeMap<&'static str, u64>,
     operations: [usize; 2],
     frames: u64,
     events: u64,
@@ -168,18 +179,31 @@ struct Totals {
 }
 
 impl Totals {
-    fn add(&mut self, seed: u64, report: &Report) {
+    fn counted(&self) -> u64 {
+        self.counted.iter().sum()
+    }
+
+    fn add(&mut self, seed: u64, report: &Report, args: &Args) {
         self.seeds += 1;
         self.operations[0] += report.operations[0];
         self.operations[1] += report.operations[1];
         self.frames += report.counts.frames;
         self.events += report.counts.events;
         self.simulated_s += report.simulated.as_secs_f64();
-        self.shares.add(&report.coverage);
+        let shortfall =
+            report.anomaly.as_ref().map_or_else(|| report.scale.shortfall(), |_| Some("anomaly"));
+        if let Some(reason) = shortfall {
+            *self.uncounted.entry(reason).or_default() += 1;
+        } else {
+            self.counted[usize::from(report.mode == Mode::Chaos)] += 1;
+            self.counted_s += report.simulated.as_secs_f64();
+        }
+        if shortfall.is_none() || args.counted.is_none() {
+            self.shares.add(&report.coverage);
+        }
         if let Some(anomaly) = &report.anomaly {
             self.anomalies += 1;
-            *self.kinds.entry(anomaly.kind).or_default() += 1;
-            self.first = Some(self.first.map_or(seed, |first| first.min(seed)));
+            self.kinds.entry(anomaly.kind).or_default().insert(seed);
         }
     }
 }
@@ -249,10 +273,12 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     }
     let is_as_expected = (totals.anomalies == 0) == entry.is_right;
     let is_covered = missed.is_empty() || !args.coverage;
-    Ok(totals.unlike == 0 && is_as_expected && is_covered)
+    let unmet = args.counted.filter(|&wanted| totals.counted() < wanted);
+    unmet.inspect(|wanted| println!("fewer than {wanted} seeds counted"));
+    Ok(totals.unlike == 0 && is_as_expected && is_covered && unmet.is_none())
 }
 
-/// Runs one seed after another that nobody has begun, until `end` or too many anomalies.
+/// Runs one seed after another that nobody has begun, until `end`, enough counted seeds or too many anomalies.
 fn run_next(
     entry: &Entry,
     overrides: &Overrides,
@@ -277,13 +303,23 @@ fn run_next(
             totals.unlike += 1;
             println!("seed {seed}: the second run was another");
         }
-        totals.add(seed, &report);
+        totals.add(seed, &report, args);
         if is_wrong {
             print_anomaly(entry, seed, overrides, &report);
             small.iter().for_each(|small| println!("smaller: {}", repeat(entry, seed, small)));
-            if totals.anomalies >= args.anomalies_max {
-                next.store(end, Ordering::Relaxed);
-            }
+        }
+        if totals.seeds.is_multiple_of(SEEDS_PER_PROGRESS) {
+            println!(
+                "{} seeds, {} counted, {} anomalies",
+                totals.seeds,
+                totals.counted(),
+                totals.anomalies
+            );
+        }
+        if args.anomalies_max.is_some_and(|max| totals.anomalies >= max)
+            || args.counted.is_some_and(|wanted| totals.counted() >= wanted)
+        {
+            next.store(end, Ordering::Relaxed);
         }
     }
 }
@@ -317,13 +353,17 @@ fn print_totals(entry: &Entry, totals: &Totals, real_s: f64) {
         totals.frames,
         totals.events
     );
-    print!("{} anomalies", totals.anomalies);
-    for (kind, seeds) in &totals.kinds {
-        print!(", {kind}: {seeds}");
+    let ([one, chaos], hours) = (totals.counted, totals.counted_s / 3600.0);
+    println!(
+        "{} seeds counted ({one} with one fault at a time, {chaos} in chaos), {hours:.2} simulated hours",
+        totals.counted()
+    );
+    for (reason, seeds) in &totals.uncounted {
+        println!("{seeds} not counted: {reason}");
     }
-    match totals.first {
-        Some(seed) => println!(", first at seed {seed}"),
-        None => println!(),
+    println!("{} anomalies", totals.anomalies);
+    for (kind, seeds) in &totals.kinds {
+        println!("{kind}: seeds {seeds:?}");
     }
 }
 

@@ -97,7 +97,6 @@ const WEIGHTS: Weights = Weights {
     apart_percent: 0,
     has_watches: false,
     has_leases: false,
-    long_per_mille: 0,
     hot_percent: 0,
 };
 

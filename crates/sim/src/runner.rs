@@ -10,15 +10,18 @@ use crate::check::{self, Anomaly};
 use crate::coverage::Coverage;
 use crate::digest::Digest;
 use crate::faults::Injector;
-use crate::swarm::{Mix, Overrides};
+use crate::scale::Scale;
+use crate::swarm::{Mix, Mode, Overrides};
 use crate::system::{Entry, System};
-use crate::time::Moment;
+use crate::time::{MILLISECOND, Moment};
 use crate::world::{Counts, World};
 
 /// After the system has healed, clients go on for this long and must get answers.
 const PROGRESS: Duration = Duration::from_millis(1000);
 /// How often a healing system is asked at the end.
 const HEAL_POLL: Duration = Duration::from_millis(20);
+/// Between two calls of [`System::sample`], in nanoseconds.
+const SAMPLE_NANOS: u64 = 20 * MILLISECOND;
 
 /// What came of one seed.
 #[derive(Clone, Debug)]
@@ -35,6 +38,10 @@ pub struct Report {
     pub operations: [usize; 2],
     /// Simulated time.
     pub simulated: Duration,
+    /// How large the run was.
+    pub scale: Scale,
+    /// How its faults followed one another.
+    pub mode: Mode,
     /// The trace, if it was asked for.
     pub trace: Vec<String>,
     /// The mix, for people.
@@ -59,13 +66,13 @@ pub fn run(entry: &Entry, seed: u64, overrides: &Overrides, is_traced: bool) -> 
         if mix.has_bad_clocks {
             draw_clocks(&mut world, &mut prng);
         }
-        drive(&mut world, system.as_mut(), &mut injector, &mix)
+        drive(&mut world, system.as_mut(), &mut injector, &mix)?;
+        check::check(world.history())
     }));
     let anomaly = match result {
         Ok(result) => result.err(),
         Err(panic) => Some(Anomaly { kind: "panic", text: panic_text(panic.as_ref()) }),
     };
-    let anomaly = anomaly.or_else(|| check::check(world.history()).err());
     let mut coverage = world.coverage().clone();
     marks::take().into_iter().for_each(|(arm, times)| coverage.add(arm, times));
     Report {
@@ -75,6 +82,8 @@ pub fn run(entry: &Entry, seed: u64, overrides: &Overrides, is_traced: bool) -> 
         counts: world.counts(),
         operations: [world.history().records().len(), world.history().done_count()],
         simulated: world.now().since(Moment::ZERO),
+        scale: Scale::of(&world, &mix),
+        mode: mix.mode,
         trace: world.trace().to_vec(),
         mix: shown(&mix),
     }
@@ -123,14 +132,20 @@ fn drive(
 
 fn advance(world: &mut World, system: &mut dyn System, until: Moment) -> Result<(), Anomaly> {
     let mut stepped = Vec::new();
-    while let Some(hosts) = world.turn(until) {
-        stepped.clear();
-        stepped.extend_from_slice(hosts);
-        for &host in &stepped {
-            system.after_step(world, host)?;
+    loop {
+        let sample_at = Moment((world.now().0 + 1).next_multiple_of(SAMPLE_NANOS));
+        while let Some(hosts) = world.turn(until.min(sample_at)) {
+            stepped.clear();
+            stepped.extend_from_slice(hosts);
+            for &host in &stepped {
+                system.after_step(world, host)?;
+            }
         }
+        if until < sample_at {
+            return Ok(());
+        }
+        system.sample(world)?;
     }
-    Ok(())
 }
 
 fn not_healed(mix: &Mix) -> Anomaly {

@@ -37,6 +37,16 @@ pub trait System {
         Ok(())
     }
 
+    /// Looks at all hosts at once, every 20 ms: checks that cost too much for each step, and what it steers.
+    ///
+    /// # Errors
+    ///
+    /// What must not be.
+    fn sample(&mut self, world: &mut World) -> Result<(), Anomaly> {
+        let _: &mut World = world;
+        Ok(())
+    }
+
     /// Checks at the end, when it has healed and clients have gone on for a while.
     ///
     /// # Errors
@@ -49,6 +59,12 @@ pub trait System {
 
     /// Lets [`FaultKind::Own`](crate::faults::FaultKind::Own) happen: its number; `None` if it cannot now.
     fn own_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
+        let _: (&mut World, &mut Prng) = (world, prng);
+        None
+    }
+
+    /// Lets a fault of its own happen that this seed is to have for certain, in place of a drawn one: its number; `None` if none is due.
+    fn planned_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
         let _: (&mut World, &mut Prng) = (world, prng);
         None
     }

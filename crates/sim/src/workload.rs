@@ -36,8 +36,6 @@ pub struct Weights {
     pub has_watches: bool,
     /// Whether a `Cas` can be asked for of a key that is absent: by a lease to fill it.
     pub has_leases: bool,
-    /// So many thousandths of the values written are long.
-    pub long_per_mille: u64,
     /// So many hundredths of all operations are a `Get` of one key.
     pub hot_percent: u64,
 }
@@ -50,6 +48,7 @@ pub struct Source {
     weights: Weights,
     keys: u32,
     made: u32,
+    long_per_mille: u64,
     /// Per key, the value and version that this client saw last.
     seen: Vec<(Value, u64)>,
 }
@@ -65,7 +64,12 @@ impl Source {
         assert!(keys > 0, "there are keys");
         assert!(weights.sum() > 0, "there are operations");
         let seen = vec![(Value::ABSENT, 0); keys as usize];
-        Self { prng: Prng::new(seed), client, weights, keys, made: 0, seen }
+        Self { prng: Prng::new(seed), client, weights, keys, made: 0, long_per_mille: 0, seen }
+    }
+
+    /// Makes so many thousandths of the values that are written from now on long.
+    pub fn set_long(&mut self, per_mille: u64) {
+        self.long_per_mille = per_mille;
     }
 
     /// The next operation, and for a `Cas` the version that must be there (0 for others).
@@ -135,7 +139,7 @@ impl Source {
 
     fn new_value(&mut self) -> Value {
         self.made += 1;
-        let long_per_mille = self.weights.long_per_mille;
+        let long_per_mille = self.long_per_mille;
         let is_long = long_per_mille > 0 && self.prng.chance(long_per_mille, 1000);
         let class = if is_long { 1 + self.prng.below(Value::CLASSES - 1) } else { 0 };
         Value::unique(self.client + 1, self.made, class)
@@ -161,6 +165,12 @@ impl Source {
 }
 
 impl Weights {
+    /// The same without writes.
+    #[must_use]
+    pub fn of_reads(self) -> Self {
+        Self { set: 0, set_for: 0, delete: 0, cas: 0, set_many: 0, ..self }
+    }
+
     fn sum(&self) -> u32 {
         self.get + self.set + self.set_for + self.delete + self.cas + self.set_many
     }

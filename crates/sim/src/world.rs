@@ -336,7 +336,8 @@ impl World {
 
     /// The next tick, a period of local time after this one was due.
     fn schedule_tick(&mut self, host: HostId) {
-        let tick = self.profile.tick;
+        let stride = self.host(host).machine.as_ref().map_or(1, |machine| machine.tick_stride());
+        let tick = self.profile.tick * stride;
         let now = self.now;
         let one = &mut self.hosts[host.idx()];
         let local = one.clock.local(now);

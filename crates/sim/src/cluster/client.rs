@@ -8,6 +8,8 @@ mod http;
 mod near;
 mod resp;
 
+use std::rc::Rc;
+
 use ringhold_node::client::{Budget, Call, Effect, Heard, Next, Reading, Table};
 use ringhold_ring::owners::{NodeIdx, Owners};
 use ringhold_types::prng::Prng;
@@ -15,6 +17,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::cluster::client::near::Near;
+use crate::cluster::conditions::Conditions;
 use crate::cluster::node::{PORT_HTTP, PORT_RESP, PORT_VIEW};
 use crate::cluster::slot_of;
 use crate::cluster::worker::Speaks;
@@ -26,6 +29,14 @@ use crate::workload::{GROUP_LEN, Source};
 /// How long clients wait for an answer: some for less than a node holds a request, some until it tells that it is in doubt.
 const PATIENCE: [Duration; 3] =
     [Duration::from_millis(400), Duration::from_millis(1500), Duration::from_secs(6)];
+/// A probe begins an operation so often, and gives up the one before.
+const PROBE_PERIOD: Duration = Duration::from_millis(30);
+/// A client that hurries thinks so many times faster.
+const HURRY: u32 = 4;
+/// Ticks only end a client's patience: it takes one in so many.
+const TICK_STRIDE: u32 = 10;
+/// So many thousandths of the values are long, and so many while memory is tight.
+const LONG_PER_MILLE: [u64; 2] = [10, 400];
 /// One client in so many finds the nodes of its keys by itself.
 const VIEWERS: u32 = 8;
 /// One client of the library in so many keeps what it reads.
@@ -132,6 +143,9 @@ pub struct Client {
     nodes: u32,
     think: Duration,
     patience: Duration,
+    conditions: Rc<Conditions>,
+    /// Whether it asks only while the others are far behind.
+    is_probe: bool,
     /// What it speaks where both can say it.
     language: Speaks,
     /// How it speaks RESP.
@@ -158,8 +172,16 @@ pub struct Client {
 impl Client {
     /// Client `number` of `nodes` nodes, which asks what `source` says, `think` apart on average.
     #[must_use]
-    pub fn new(seed: u64, source: Source, (number, nodes): (u32, u32), think: Duration) -> Self {
+    pub fn new(
+        seed: u64,
+        source: Source,
+        (number, nodes): (u32, u32),
+        think: Duration,
+        conditions: Rc<Conditions>,
+    ) -> Self {
         Self {
+            conditions,
+            is_probe: false,
             prng: Prng::new(seed),
             source,
             nodes,
@@ -180,6 +202,12 @@ impl Client {
             current: None,
             next_at: Instant::default(),
         }
+    }
+
+    /// The same client as a probe; see [`Conditions`].
+    #[must_use]
+    pub fn into_probe(self) -> Self {
+        Self { is_probe: true, patience: PROBE_PERIOD, ..self }
     }
 
     /// The same client, which asks again where the library's does; one of some keeps what it reads of the last of `keys` keys.
@@ -267,7 +295,7 @@ impl Client {
             near.tick(now, &mut self.conn_next, out);
         }
         let Some(current) = &mut self.current else {
-            if now >= self.next_at {
+            if now >= self.next_at && (!self.is_probe || self.conditions.is_far_behind()) {
                 self.begin(now, out);
             }
             return;
@@ -283,6 +311,11 @@ impl Client {
     }
 
     fn begin(&mut self, now: Instant, out: &mut Outputs) {
+        if self.is_probe {
+            self.next_at = now.after(PROBE_PERIOD);
+            out.push(Output::WakeAt(self.next_at));
+        }
+        self.source.set_long(LONG_PER_MILLE[usize::from(self.conditions.is_tight.get())]);
         let (mut operation, version) = self.source.next_operation();
         if let (Some(near), Operation::Get(key)) = (&mut self.near, &mut operation) {
             *key = near.favourite(*key);
@@ -506,13 +539,19 @@ impl Client {
 
     /// Does nothing for a while.
     fn think(&mut self, now: Instant, out: &mut Outputs) {
-        let think = self.prng.below(1 + 2 * nanos(self.think));
-        self.next_at = now.after(Duration::from_nanos(think));
+        if !self.is_probe {
+            let mean = if self.conditions.is_behind() { self.think / HURRY } else { self.think };
+            self.next_at = now.after(Duration::from_nanos(self.prng.below(1 + 2 * nanos(mean))));
+        }
         out.push(Output::WakeAt(self.next_at));
     }
 }
 
 impl Machine for Client {
+    fn tick_stride(&self) -> u32 {
+        if self.near.is_some() { 1 } else { TICK_STRIDE }
+    }
+
     fn step(&mut self, now: Now, input: Input<'_>, out: &mut Outputs) {
         let now = now.instant;
         if self.near.as_mut().is_some_and(|near| near.step(now, &input, out)) {

@@ -10,10 +10,12 @@ const fn minimum(event: &'static str, percent: u64) -> Minimum {
 }
 
 /// Where there is memory enough.
-pub const MINIMUMS: [Minimum; 69] = [
+pub const MINIMUMS: &[Minimum] = &[
     minimum("cluster.publish", 100),
     minimum("cluster.forwarded", 100),
     minimum("cluster.expired", 90),
+    minimum("cluster.evicted", 20),
+    minimum("room.backup-full", 20),
     minimum("cluster.in-doubt", 20),
     minimum("cluster.not-served", 20),
     minimum("cluster.moved", 90),

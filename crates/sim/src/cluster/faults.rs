@@ -6,13 +6,17 @@
 //! (docs/design/replication.md, section 1). Where there are too few nodes for that, it does not happen.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
-use crate::cluster::node::{Design, Node, Successor};
+use crate::cluster::KEYS_MAX;
+use crate::cluster::conditions::Conditions;
+use crate::cluster::node::{Design, Successor};
+use crate::history::Key;
 use crate::host::{Kind, PauseKind};
-use crate::machine::{Birth, HostId, Machine};
+use crate::machine::HostId;
 use crate::world::World;
 
 /// The longest time that a node stays dead after it was sick.
@@ -27,10 +31,14 @@ const APART_MS: u64 = 2500;
 const ACCUSING_MS: [u64; 2] = [650, 950];
 /// So many thousandths of all segments are lost, at most, where some are.
 const LOST_PER_MILLE_MAX: u64 = 50;
+/// How long memory is tight where it is not always.
+const SQUEEZE: Duration = Duration::from_millis(2500);
+/// What a fault has set off has arrived after this.
+const SETTLING: Duration = Duration::from_millis(500);
 
 /// The faults that have a name here.
 #[derive(Clone, Copy, Debug)]
-enum Fault {
+pub enum Fault {
     /// A node gets nothing from other nodes, then dies.
     Deaf,
     /// A node reaches no other node but the metadata leader, then dies.
@@ -51,9 +59,12 @@ enum Fault {
     Apart,
     /// The same, and one of them dies between its accusation of the other and the judgement on it.
     Accuser,
+    /// All nodes have less memory than what is written: they evict, and backups are full.
+    Squeeze,
 }
 
 impl Fault {
+    /// Those that are drawn; the others are planned.
     const ALL: [Self; 10] = [
         Self::Deaf,
         Self::CutOff,
@@ -80,12 +91,13 @@ impl Fault {
             Self::TwoAtOnce => "own.two-at-once",
             Self::Apart => "own.apart",
             Self::Accuser => "own.accuser-then-dead",
+            Self::Squeeze => "own.squeeze",
         }
     }
 }
 
 /// What is done when a part of a fault is over.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 enum Deed {
     Kill(HostId),
     Vanish(HostId),
@@ -96,6 +108,8 @@ enum Deed {
     End(HostId),
     /// Segments arrive again.
     Deliver,
+    /// There is memory enough again.
+    Relieve(Rc<Conditions>),
 }
 
 /// What follows on the first part of a fault: what is done, and how long the part takes that begins with it. The last one is the end.
@@ -127,8 +141,19 @@ pub struct Scene {
 
 impl Faults {
     /// Lets one begin: its number; `None` if the one that was drawn cannot happen now.
-    pub fn begin(&mut self, world: &mut World, scene: &Scene, prng: &mut Prng) -> Option<u32> {
+    pub fn begin_any(&mut self, world: &mut World, scene: &Scene, prng: &mut Prng) -> Option<u32> {
         let fault = Fault::ALL[below(prng, Fault::ALL.len())];
+        self.begin(world, scene, fault, prng)
+    }
+
+    /// Lets this one begin: its number; `None` if it cannot happen now.
+    pub fn begin(
+        &mut self,
+        world: &mut World,
+        scene: &Scene,
+        fault: Fault,
+        prng: &mut Prng,
+    ) -> Option<u32> {
         if matches!(fault, Fault::Namesake) && scene.design.successor == Successor::NewNode {
             return None;
         }
@@ -141,6 +166,9 @@ impl Faults {
         self.first_length = is_accuser.then(|| {
             Duration::from_millis(ACCUSING_MS[0] + prng.below(ACCUSING_MS[1] - ACCUSING_MS[0]))
         });
+        if matches!(fault, Fault::Squeeze) {
+            self.first_length = Some(SQUEEZE);
+        }
         Some(self.count)
     }
 
@@ -199,11 +227,10 @@ fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Op
             at_end(vec![Deed::Resume(leader)])
         }
         Fault::Namesake => {
-            let design = Design { name_of: Some(victim.0), ..scene.design };
-            let factory =
-                move |birth: &Birth<'_>| -> Box<dyn Machine> { Box::new(Node::new(birth, design)) };
-            at_end(vec![Deed::End(world.add_host(Kind::Guest, Box::new(factory)))])
+            let design = Design { name_of: Some(victim.0), ..scene.design.clone() };
+            at_end(vec![Deed::End(world.add_host(Kind::Guest, design.into_factory()))])
         }
+        Fault::Squeeze => Some(squeeze(world, &scene.design.conditions)),
         Fault::Loss => {
             world.lose_segments(1 + prng.below(LOST_PER_MILLE_MAX));
             at_end(vec![Deed::Deliver])
@@ -235,6 +262,21 @@ fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Op
             Some(Rest::from([(Vec::new(), length), (mended, Duration::ZERO)]))
         }
     }
+}
+
+/// Makes memory tight. Any key may be evicted from now on.
+pub fn tighten(world: &mut World, conditions: &Conditions) {
+    let now = world.now();
+    (0..KEYS_MAX).for_each(|key| world.history_mut().may_evict(Key(key), now));
+    conditions.is_tight.set(true);
+}
+
+fn squeeze(world: &mut World, conditions: &Rc<Conditions>) -> Rest {
+    tighten(world, conditions);
+    Rest::from([
+        (vec![Deed::Relieve(Rc::clone(conditions))], SETTLING),
+        (Vec::new(), Duration::ZERO),
+    ])
 }
 
 /// The cuts by which a node reaches the metadata leader alone, and the leader does not reach another node: those two have no way
@@ -293,6 +335,7 @@ fn act(world: &mut World, deed: Deed) {
         // It is about to be started again, which only the end of its host prevents.
         Deed::End(host) => world.vanish(host),
         Deed::Deliver => world.lose_segments(0),
+        Deed::Relieve(conditions) => conditions.is_tight.set(false),
     }
 }
 

@@ -3,6 +3,7 @@
 mod orders;
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ringhold_cluster::codec::Encode as _;
@@ -22,13 +23,14 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
+use crate::cluster::conditions::Conditions;
 use crate::cluster::memory::Memory;
 use crate::cluster::operator::Order;
 use crate::cluster::shards::{Shards, Staggered};
 use crate::cluster::worker::{Speaks, Worker};
 use crate::cluster::{changes, trace};
 use crate::machine::{
-    Address, Birth, ConnId, DiskId, Framing, HostId, Input, Machine, Output, Outputs,
+    Address, Birth, ConnId, DiskId, Factory, Framing, HostId, Input, Machine, Output, Outputs,
 };
 
 /// Where clients speak HTTP.
@@ -44,8 +46,8 @@ pub const PORT_CHANGES: u16 = 6;
 /// How often shards reclaim what expired, in ticks, and how many entries then.
 const TICKS_PER_RECLAIM: u64 = 10;
 const RECLAIMED_MAX: u64 = 512;
-/// How often a node tells its load, in ticks: more often than real ones do.
-const TICKS_PER_REPORT: u64 = 100;
+/// How often a node tells its load, in ticks: as often as real ones do.
+const TICKS_PER_REPORT: u64 = 200;
 /// Where nodes talk to each other.
 const PORT_PEER: u16 = 1;
 /// Bytes of transfers that a node sends in a tick.
@@ -60,6 +62,8 @@ pub struct Node {
     participant: Participant,
     shards: Shards,
     worker: Worker,
+    memory: Memory,
+    conditions: Rc<Conditions>,
     syncs: u64,
     ticks: u64,
     /// When it begins, if it comes late.
@@ -93,14 +97,14 @@ pub enum Successor {
 }
 
 /// What a node is made of beside its birth.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct Design {
     /// Hosts `0..hosts` are nodes, and the first process of the first host founds the cluster.
     pub hosts: u32,
     /// The slots of the cluster.
     pub slots: u16,
-    /// Whether its memory is much less than what is written.
-    pub is_tight: bool,
+    /// What the run tells it.
+    pub conditions: Rc<Conditions>,
     /// What follows on a process of a host.
     pub successor: Successor,
     /// The host's first process begins so late.
@@ -113,11 +117,19 @@ pub struct Design {
     pub witness: Option<u32>,
 }
 
+impl Design {
+    /// What makes the processes of a host.
+    #[must_use]
+    pub fn into_factory(self) -> Factory {
+        Box::new(move |birth| Box::new(Node::new(birth, &self)))
+    }
+}
+
 impl Node {
     /// The process of a host.
     #[must_use]
-    pub fn new(birth: &Birth<'_>, design: Design) -> Self {
-        let Design { hosts, slots, .. } = design;
+    pub fn new(birth: &Birth<'_>, design: &Design) -> Self {
+        let Design { hosts, slots, .. } = *design;
         let mut prng = Prng::new(birth.seed);
         let nonce = u128::from(prng.next_u64()) << 64 | u128::from(prng.next_u64());
         let file = birth.disk.read(LOG).unwrap_or_default();
@@ -148,13 +160,15 @@ impl Node {
         };
         let others = (0..hosts).filter(|&host| host != birth.host.0);
         let seeds = others.map(|host| Arc::from(format!("{host}"))).collect();
-        let memory = Memory::new(HASH_SEED, design.is_tight);
+        let memory = Memory::new(HASH_SEED);
         let content_types = Arc::new(ContentTypes::default());
         let is_founder = matches!(origin, Origin::Found(_));
         Self {
             participant: Participant::new(Now::default(), identity, &origin, (seeds, 0)),
             shards: Shards::new(&memory, Arc::clone(&content_types), is_founder),
             worker: Worker::new(&memory, content_types),
+            memory,
+            conditions: Rc::clone(&design.conditions),
             syncs: 0,
             ticks: 0,
             begins_after: Some(design.begins_after)
@@ -345,6 +359,7 @@ impl Node {
             return self.start(now, out);
         }
         self.ticks += 1;
+        self.memory.follow(&self.conditions);
         self.leave(now, out);
         if self.is_over {
             return;

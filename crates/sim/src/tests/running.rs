@@ -10,6 +10,7 @@ use crate::history::{Operation, Reply, Value};
 use crate::minimize::{flags, minimize};
 use crate::registers::ENTRIES;
 use crate::runner::run;
+use crate::scale::Scale;
 use crate::seeds::{Kept, parse};
 use crate::swarm::{Mix, Mode, Overrides};
 use crate::workload::{Source, Weights};
@@ -145,6 +146,23 @@ fn every_kind_of_fault_is_found_by_its_name() {
 }
 
 #[test]
+fn a_seed_counts_only_if_it_meets_every_requirement() {
+    let least =
+        Scale { nodes: 3, rate: 500, keys: 200, slots: 16, duration: Duration::from_secs(36) };
+    assert_eq!(least.shortfall(), None);
+    for (scale, reason) in [
+        (Scale { nodes: 2, ..least }, "nodes"),
+        (Scale { nodes: 8, ..least }, "nodes"),
+        (Scale { rate: 499, ..least }, "operations"),
+        (Scale { keys: 199, ..least }, "keys"),
+        (Scale { slots: 15, ..least }, "slots"),
+        (Scale { duration: Duration::from_millis(35_999), ..least }, "duration"),
+    ] {
+        assert_eq!(scale.shortfall(), Some(reason));
+    }
+}
+
+#[test]
 fn coverage_is_the_share_of_seeds() {
     let mut shares = Shares::default();
     for seed in 0..4 {
@@ -176,7 +194,6 @@ fn a_workload_has_unique_values_and_what_its_weights_say() {
         apart_percent: 0,
         has_watches: false,
         has_leases: false,
-        long_per_mille: 0,
         hot_percent: 0,
     };
     let mut values = std::collections::BTreeSet::new();
