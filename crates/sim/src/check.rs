@@ -9,9 +9,10 @@
 //! A key with a time to live, or in a space that evicts, may vanish at any moment from a given one on, without anybody
 //! asking; once gone only a write brings it back.
 //!
-//! Left out: atomicity across the keys of a `SetMany`, each of which is checked as a write of its own.
+//! An operation on several keys is an act on each of them; that those of one slot happen together is checked by [`atomic`].
 
 pub mod acts;
+pub mod atomic;
 pub mod order;
 pub mod recalled;
 pub mod search;
@@ -46,10 +47,11 @@ const SHOWN_MAX: usize = 16;
 /// # Errors
 ///
 /// The first anomaly, by key: `not-linearizable`, `generation-back`, `value-in-two-generations`, `version-back`,
-/// `version-of-two-values`, `stale` ([`recalled`]), or `undecided` when a search took more than [`STEPS_MAX`] steps.
+/// `version-of-two-values`, `fractured-read` ([`atomic`]), `stale` ([`recalled`]), or `undecided` when a search took more than [`STEPS_MAX`] steps.
 pub fn check(history: &History) -> Result<(), Anomaly> {
-    for key in acts::split(history) {
-        for (generation, acts) in acts::generations(&key)? {
+    let keys = acts::split(history);
+    for key in &keys {
+        for (generation, acts) in acts::generations(key)? {
             match search::linearizable(&acts, STEPS_MAX) {
                 Verdict::Yes => {}
                 Verdict::Undecided => {
@@ -58,13 +60,14 @@ pub fn check(history: &History) -> Result<(), Anomaly> {
                     return Err(Anomaly { kind: "undecided", text });
                 }
                 Verdict::No => {
-                    let text = explain(&key, generation, &acts);
+                    let text = explain(key, generation, &acts);
                     return Err(Anomaly { kind: "not-linearizable", text });
                 }
             }
         }
-        order::check(&key)?;
+        order::check(key)?;
     }
+    atomic::check(history, &keys)?;
     recalled::check(history)
 }
 

@@ -173,7 +173,8 @@ pub const ENTRIES: [Entry; 6] = [
 ];
 
 const WEIGHTS: Weights = Weights {
-    get: 45,
+    get: 39,
+    get_many: 6,
     set: 22,
     set_for: 8,
     delete: 7,

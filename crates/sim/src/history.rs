@@ -72,27 +72,30 @@ pub enum Operation {
     Incr(Key),
     /// Writes several keys of one slot at once.
     SetMany(Vec<(Key, Value)>),
+    /// Reads several keys of one slot at once.
+    GetMany(Vec<Key>),
 }
 
 impl Operation {
     /// Whether it changes anything.
     #[must_use]
     pub fn is_write(&self) -> bool {
-        !matches!(self, Self::Get(_))
+        !matches!(self, Self::Get(_) | Self::GetMany(_))
     }
 
     /// The keys it is about.
     pub fn keys(&self) -> impl Iterator<Item = Key> {
-        let (one, many): (Option<Key>, &[(Key, Value)]) = match self {
+        let (keys, pairs): (&[Key], &[(Key, Value)]) = match self {
             Self::Get(key)
             | Self::Set(key, _)
             | Self::SetFor(key, ..)
             | Self::Delete(key)
             | Self::Cas { key, .. }
-            | Self::Incr(key) => (Some(*key), &[]),
-            Self::SetMany(pairs) => (None, pairs),
+            | Self::Incr(key) => (core::slice::from_ref(key), &[]),
+            Self::SetMany(pairs) => (&[], pairs),
+            Self::GetMany(keys) => (keys, &[]),
         };
-        one.into_iter().chain(many.iter().map(|pair| pair.0))
+        keys.iter().copied().chain(pairs.iter().map(|pair| pair.0))
     }
 }
 
@@ -133,6 +136,8 @@ pub struct Record {
     pub returned: Moment,
     /// What came of it; unknown until it is told.
     pub outcome: Outcome,
+    /// What a `GetMany` that is done saw, in the order of its keys.
+    pub values: Vec<Value>,
 }
 
 /// The use of a value that a client had kept since an earlier read.
@@ -179,7 +184,17 @@ impl History {
             invoked: at,
             returned: Moment::NEVER,
             outcome,
+            values: Vec::new(),
         });
+    }
+
+    /// A `GetMany` that has not returned yet saw these values.
+    ///
+    /// # Panics
+    ///
+    /// When the call is not open.
+    pub fn saw(&mut self, client: HostId, call: CallId, values: Vec<Value>) {
+        self.records[self.open[&(client, call)]].values = values;
     }
 
     /// A client knows what came of a call. An [`Outcome::Unknown`] stays open for ever.

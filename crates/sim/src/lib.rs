@@ -34,8 +34,7 @@
 //! **Checks.** Clients record what they asked and were told in a [`history::History`]; each key's history must be
 //! linearizable ([`check`]). A [`system::System`] adds its own checks after each step and at the end.
 //!
-//! Left out: bandwidth and congestion, a byte that changes on the way (checksums are the codecs' tests),
-//! atomicity across keys.
+//! Left out: bandwidth and congestion, a byte that changes on the way (checksums are the codecs' tests).
 //!
 //! This crate knows nothing of `ringhold`, sockets, real devices and real clocks.
 

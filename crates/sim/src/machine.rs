@@ -180,6 +180,13 @@ pub enum Output {
         /// What is asked for.
         operation: Operation,
     },
+    /// What a read of several keys saw; [`Output::Returned`] follows. The oracle's, not an effect.
+    Saw {
+        /// The call.
+        call: CallId,
+        /// One for each key.
+        values: Vec<Value>,
+    },
     /// A client knows what became of an operation. The oracle's, not an effect.
     Returned {
         /// The call.

@@ -89,6 +89,7 @@ pub const ENTRIES: [Entry; 6] = [
 /// What clients ask for.
 const WEIGHTS: Weights = Weights {
     get: 45,
+    get_many: 0,
     set: 30,
     set_for: 0,
     delete: 7,

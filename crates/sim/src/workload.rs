@@ -2,7 +2,7 @@
 //!
 //! Values are unique: the client's number and a count. Keys whose number is 3 modulo 4 are counters (`Get`, `Incr`, `Delete`);
 //! the others are written. Keys come in groups of [`GROUP_LEN`]; a `SetMany` writes keys of one group, as those of one slot,
-//! or of many.
+//! or of many; a `GetMany` reads all written keys of one group.
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
@@ -20,6 +20,8 @@ const HOT: Key = Key(0);
 pub struct Weights {
     /// `Get`.
     pub get: u32,
+    /// `GetMany`.
+    pub get_many: u32,
     /// `Set`, or `Incr` of a counter.
     pub set: u32,
     /// `Set` with a time to live.
@@ -90,6 +92,11 @@ impl Source {
         if is_drawn(weights.get) {
             return (Operation::Get(key), 0);
         }
+        if is_drawn(weights.get_many) {
+            let first = key.0 / GROUP_LEN * GROUP_LEN;
+            let group = first..self.keys.min(first + GROUP_LEN);
+            return (Operation::GetMany(group.filter(|key| key % 4 != 3).map(Key).collect()), 0);
+        }
         if is_drawn(weights.delete) {
             return (Operation::Delete(key), 0);
         }
@@ -125,7 +132,7 @@ impl Source {
             Operation::Set(key, value) | Operation::SetFor(key, value, _) => (key, *value),
             Operation::Cas { key, value, .. } if reply.is_applied => (key, *value),
             Operation::Cas { .. } | Operation::Delete(_) => return,
-            Operation::Incr(_) | Operation::SetMany(_) => return,
+            Operation::Incr(_) | Operation::SetMany(_) | Operation::GetMany(_) => return,
         };
         let version = if value == Value::ABSENT { 0 } else { reply.version };
         self.seen[key.0 as usize] = (value, version);
@@ -172,6 +179,6 @@ impl Weights {
     }
 
     fn sum(&self) -> u32 {
-        self.get + self.set + self.set_for + self.delete + self.cas + self.set_many
+        self.get + self.get_many + self.set + self.set_for + self.delete + self.cas + self.set_many
     }
 }

@@ -453,6 +453,10 @@ impl World {
                 self.note(|| format!("{host} asks {call:?} {operation:?}"));
                 self.history.invoked(host, call, operation, self.now);
             }
+            Output::Saw { call, values } => {
+                self.note(|| format!("{host} saw {values:?}"));
+                self.history.saw(host, call, values);
+            }
             Output::Returned { call, outcome } => {
                 self.note(|| format!("{host} knows {call:?} {outcome:?}"));
                 self.history.returned(host, call, outcome, self.now);

@@ -149,6 +149,11 @@ pub fn split(history: &History) -> Vec<KeyHistory> {
                     add(key, Some(Act::Write(value)), Moment::NEVER);
                 }
             }
+            Operation::GetMany(keys) => {
+                for (&key, &value) in keys.iter().zip(&record.values) {
+                    add(key, reply.map(|_| Act::Read(value)), Moment::NEVER);
+                }
+            }
             Operation::SetFor(key, value, ttl) => {
                 add(*key, Some(Act::Write(*value)), expires(history, record, *ttl));
             }

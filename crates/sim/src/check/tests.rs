@@ -372,3 +372,32 @@ fn a_value_that_is_used_again_was_the_newest_within_its_bound() {
     unread.recall(client, CallId(1), recalled);
     assert!(check(&unread).is_err(), "nobody ever wrote that");
 }
+
+/// What is found when keys 1 and 2 are read together, from 20 to 21, after these calls.
+fn kind_of_read(calls: &[(Operation, u64, u64, Outcome)], seen: [u64; 2]) -> Option<&'static str> {
+    let (mut history, client, call) = (history(calls), HostId(1), CallId(0));
+    history.invoked(client, call, Operation::GetMany(vec![Key(1), Key(2)]), Moment(20));
+    history.saw(client, call, seen.map(Value).to_vec());
+    history.returned(client, call, done(0, 1, 0), Moment(21));
+    check(&history).err().map(|anomaly| anomaly.kind)
+}
+
+#[test]
+fn a_write_of_several_keys_of_one_slot_is_seen_whole_or_not_at_all() {
+    const FRACTURED: Option<&str> = Some("fractured-read");
+    let both = |one, other| Operation::SetMany(vec![(Key(1), Value(one)), (Key(2), Value(other))]);
+    let ok = done(0, 1, 0);
+    for outcome in [ok, Outcome::Unknown] {
+        let calls = [(both(1, 2), 0, 1, ok), (both(3, 4), 10, 30, outcome)];
+        assert_eq!(kind_of_read(&calls, [1, 2]), None);
+        assert_eq!(kind_of_read(&calls, [3, 4]), None);
+        assert_eq!(kind_of_read(&calls, [3, 2]), FRACTURED);
+        assert_eq!(kind_of_read(&calls[1..], [3, 0]), FRACTURED);
+    }
+    let with = |other, at| [(both(1, 2), 10, 30, ok), (other, at, at + 1, ok)];
+    assert_eq!(kind_of_read(&with(both(3, 4), 12), [1, 4]), FRACTURED, "interleaved");
+    assert_eq!(kind_of_read(&with(Operation::Set(Key(2), Value(4)), 5), [1, 4]), FRACTURED);
+    assert_eq!(kind_of_read(&with(Operation::Set(Key(2), Value(4)), 12), [1, 4]), None);
+    assert_eq!(kind_of_read(&with(Operation::Delete(Key(2)), 12), [1, 0]), None);
+    assert_eq!(kind_of_read(&with(Operation::Delete(Key(2)), 25), [1, 0]), FRACTURED);
+}

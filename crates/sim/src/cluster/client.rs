@@ -70,10 +70,12 @@ enum Form {
 }
 
 /// What an answer said.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Answer {
     /// It was executed.
     Done(Reply),
+    /// Several keys were read.
+    Values(Vec<Value>),
     /// It may have been.
     InDoubt,
     /// It was not.
@@ -99,6 +101,7 @@ impl Answer {
             Self::NotServed => Some(Heard::Status(503)),
             Self::InDoubt => Some(Heard::Status(504)),
             Self::Done(_)
+            | Self::Values(_)
             | Self::NoRoom
             | Self::Watched
             | Self::Leased(_)
@@ -325,7 +328,7 @@ impl Client {
         }
         let reading = self.begin_near(&operation, now);
         let speaks = match operation {
-            Operation::SetMany(_) => Speaks::Resp,
+            Operation::GetMany(_) | Operation::SetMany(_) => Speaks::Resp,
             // Leases to fill a key are given with HTTP, where versions are compared too; keys are watched with RESP.
             Operation::Cas { expected: Value::ABSENT, .. } => Speaks::Http,
             Operation::Cas { .. } if version > 0 => Speaks::Http,
@@ -351,8 +354,7 @@ impl Client {
         out.push(Output::Invoked { call: CallId(call), operation: operation.clone() });
         let deadline = now.after(self.patience);
         let is_decided = self.library.is_some() && form == Form::Plain;
-        let is_read = matches!(operation, Operation::Get(_));
-        let effect = if is_read { Effect::Read } else { Effect::Write };
+        let effect = if operation.is_write() { Effect::Write } else { Effect::Read };
         self.current = Some(Current {
             reading,
             decided: is_decided.then(|| Call::new(effect, self.patience)),
@@ -379,7 +381,7 @@ impl Client {
         if let Operation::Get(key) = operation {
             return Some(near.read(*key, now));
         }
-        operation.keys().for_each(|key| near.write(key));
+        operation.keys().filter(|_| operation.is_write()).for_each(|key| near.write(key));
         None
     }
 
@@ -390,7 +392,7 @@ impl Client {
             (Operation::Get(key), Outcome::Done(reply), Some(reading)) => {
                 near.keep(*key, reply.value, (CallId(current.call), reading));
             }
-            (Operation::Get(_), ..) => {}
+            (Operation::Get(_) | Operation::GetMany(_), ..) => {}
             _ => current.operation.keys().for_each(|key| near.write(key)),
         }
     }
@@ -471,6 +473,11 @@ impl Client {
         if answer.failure().is_some_and(|heard| self.decide(heard, now, out)) {
             return;
         }
+        self.act_on(answer, now, out);
+    }
+
+    /// Ends the operation, or goes on with its next request.
+    fn act_on(&mut self, answer: Answer, now: Instant, out: &mut Outputs) {
         let Some(current) = &mut self.current else { return };
         let was_watching = current.form == Form::Watch;
         let outcome = match answer {
@@ -509,6 +516,11 @@ impl Client {
                 cover(&current.operation, current.form, &reply, out);
                 self.source.answered(&current.operation, &reply);
                 Outcome::Done(reply)
+            }
+            Answer::Values(values) => {
+                out.cover("cluster.read-many");
+                out.push(Output::Saw { call: CallId(current.call), values });
+                Outcome::Done(reply(0, 0, true))
             }
             Answer::InDoubt => {
                 out.cover("cluster.in-doubt");
@@ -582,21 +594,17 @@ impl Machine for Client {
 
 /// The first key of an operation.
 fn key_of(operation: &Operation) -> u32 {
-    match operation {
-        Operation::Get(key)
-        | Operation::Set(key, _)
-        | Operation::SetFor(key, ..)
-        | Operation::Delete(key)
-        | Operation::Incr(key)
-        | Operation::Cas { key, .. } => key.0,
-        Operation::SetMany(pairs) => pairs[0].0.0,
-    }
+    operation.keys().next().expect("an operation has a key").0
 }
 
 /// A reply that says this, of a version or of none (0).
 fn done(value: u64, version: u64, is_applied: bool) -> Answer {
+    Answer::Done(reply(value, version, is_applied))
+}
+
+fn reply(value: u64, version: u64, is_applied: bool) -> Reply {
     // Which generation answered is not told; resets are known to the history.
-    Answer::Done(Reply { value: Value(value), is_applied, version, generation: 1 })
+    Reply { value: Value(value), is_applied, version, generation: 1 }
 }
 
 /// A value as it is written: its number, and what makes it long.
@@ -610,9 +618,11 @@ fn text_of(value: Value) -> String {
 ///
 /// When it is not as it was written.
 fn number_of(text: &str) -> u64 {
-    let digits = text.trim_end_matches('.');
+    let (digits, padding) = text.split_at(text.find('.').unwrap_or(text.len()));
+    let is_uniform = padding.is_empty() || padding[1..] == padding[..padding.len() - 1];
+    assert!(is_uniform, "a value is read as it was written");
     let number = digits.parse().expect("a value is a number");
-    assert_eq!(text.len() - digits.len(), Value(number).padding_len(), "a value is read whole");
+    assert_eq!(padding.len(), Value(number).padding_len(), "a value is read whole");
     number
 }
 

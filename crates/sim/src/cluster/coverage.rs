@@ -22,6 +22,7 @@ pub const MINIMUMS: &[Minimum] = &[
     minimum("cluster.cross-slot", 50),
     minimum("cluster.long-value", 90),
     minimum("cluster.transaction", 90),
+    minimum("cluster.read-many", 90),
     minimum("cluster.watched", 50),
     minimum("cluster.many-slots", 90),
     minimum("cluster.came-late", 20),

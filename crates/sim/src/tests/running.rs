@@ -186,6 +186,7 @@ fn coverage_is_the_share_of_seeds() {
 fn a_workload_has_unique_values_and_what_its_weights_say() {
     let weights = Weights {
         get: 3,
+        get_many: 1,
         set: 2,
         set_for: 1,
         delete: 1,
@@ -197,7 +198,7 @@ fn a_workload_has_unique_values_and_what_its_weights_say() {
         hot_percent: 0,
     };
     let mut values = std::collections::BTreeSet::new();
-    let mut counts = [0; 7];
+    let mut counts = [0; 8];
     for client in 0..3 {
         let mut source = Source::new(9, client, 40, weights);
         for _ in 0..2000 {
@@ -220,6 +221,7 @@ fn a_workload_has_unique_values_and_what_its_weights_say() {
                     2
                 }
                 Operation::Delete(_) => 3,
+                Operation::GetMany(_) => 7,
                 Operation::Cas { key, expected, value } => {
                     assert_eq!((expected.0, version), (u64::from(key.0) + 1, 5));
                     written.push(*value);

@@ -10,7 +10,7 @@ use crate::history::Operation;
 ///
 /// # Panics
 ///
-/// For a `SetMany`, which HTTP cannot say.
+/// For a `SetMany` or a `GetMany`, which HTTP cannot say.
 pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: &mut Vec<u8>) {
     let mut say = |method: &str, key: u32, query: &str, fields: &str, body: &str| {
         let (tag, _) = tag_of(key);
@@ -41,7 +41,9 @@ pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: 
             };
             say("PUT", key.0, "", &fields, &text_of(*value));
         }
-        Operation::SetMany(_) => unreachable!("several keys are written with RESP"),
+        Operation::SetMany(_) | Operation::GetMany(_) => {
+            unreachable!("several keys are named with RESP")
+        }
     }
 }
 

@@ -43,6 +43,11 @@ pub(super) fn request(operation: &Operation, form: Form, out: &mut Vec<u8>) {
                 pairs.iter().flat_map(|(key, value)| [name(key.0), text_of(*value).into_bytes()]);
             say(std::iter::once(b"MSET".to_vec()).chain(pairs).collect());
         }
+        (Operation::GetMany(keys), _) => {
+            say(std::iter::once(b"MGET".to_vec())
+                .chain(keys.iter().map(|key| name(key.0)))
+                .collect());
+        }
         (Operation::Get(key), _) => say(vec![b"GET".to_vec(), name(key.0)]),
         (Operation::Delete(key), _) => say(vec![b"DEL".to_vec(), name(key.0)]),
         (Operation::Incr(key), _) => say(vec![b"INCR".to_vec(), name(key.0)]),
@@ -150,6 +155,13 @@ fn plain(operation: &Operation, word: Word) -> Answer {
         (_, Word::Error(text)) => failed(&text),
         (Operation::Get(_), Word::Bulk(None)) => done(0, 0, true),
         (Operation::Get(_), Word::Bulk(Some(text))) => done(number_of(&text), 0, true),
+        (Operation::GetMany(keys), Word::Array(Some(words))) if words.len() == keys.len() => {
+            let value = |word: Word| {
+                let Word::Bulk(text) = word else { panic!("a value was told as {word:?}") };
+                text.map_or(Value::ABSENT, |text| Value(number_of(&text)))
+            };
+            Answer::Values(words.into_iter().map(value).collect())
+        }
         (Operation::Delete(_), Word::Integer(count)) => done(0, 0, count == 1),
         (Operation::Incr(_), Word::Integer(sum)) => done(sum, 0, true),
         (Operation::Set(..) | Operation::SetFor(..) | Operation::SetMany(_), Word::Simple(_)) => {

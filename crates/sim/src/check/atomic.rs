@@ -1,0 +1,87 @@
+//! Is a write of several keys of one slot seen whole? (Read atomicity: Bailis and others, SIGMOD 2014.)
+//!
+//! A read of several keys that sees one value of such a write comes after the whole write. So in each other key of the write it sees the
+//! write's value, or what a *later* operation left. It is *fractured* if that operation cannot be later: it returned before the write was invoked,
+//! or a read has shown it to be the earlier of the two. Writes in doubt are included: they happen whole or not at all.
+//!
+//! Left out: a search for one order of all operations of a slot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::check::Anomaly;
+use crate::check::acts::{Act, KeyHistory};
+use crate::history::{History, Key, Operation, Outcome, Record, Value};
+use crate::workload::GROUP_LEN;
+
+/// Checks every `GetMany`; `keys` is the history split by key, in the order of the keys.
+///
+/// # Errors
+///
+/// `fractured-read`.
+pub fn check(history: &History, keys: &[KeyHistory]) -> Result<(), Anomaly> {
+    let records = history.records();
+    let writers = writers(records);
+    // Pairs of writes that were seen in this order.
+    let mut ordered = BTreeSet::new();
+    for read in records.iter().filter(|record| matches!(record.outcome, Outcome::Done(_))) {
+        let seen = || read.operation.keys().zip(read.values.iter().copied());
+        for &idx in read.values.iter().filter_map(|value| writers.get(value)) {
+            let write = &records[idx];
+            let pairs = pairs_in_one_slot(&write.operation);
+            let differs = |&(key, value): &(Key, Value)| {
+                pairs.iter().any(|pair| pair.0 == key && pair.1 != value)
+            };
+            for (key, value) in seen().filter(differs) {
+                let may_be_later = match writers.get(&value) {
+                    Some(&other) => {
+                        ordered.insert((idx, other));
+                        records[other].returned >= write.invoked && !ordered.contains(&(other, idx))
+                    }
+                    None => may_go_between(keys, key, write, read),
+                };
+                if !may_be_later {
+                    let text = format!("key {}: {read:?} saw only a part of {write:?}", key.0);
+                    return Err(Anomaly { kind: "fractured-read", text });
+                }
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The record that each value comes from.
+fn writers(records: &[Record]) -> BTreeMap<Value, usize> {
+    let mut writers = Vec::new();
+    for (idx, record) in records.iter().enumerate() {
+        match &record.operation {
+            Operation::Set(_, value)
+            | Operation::SetFor(_, value, _)
+            | Operation::Cas { value, .. } => writers.push((*value, idx)),
+            Operation::SetMany(pairs) => writers.extend(pairs.iter().map(|pair| (pair.1, idx))),
+            Operation::Get(_)
+            | Operation::GetMany(_)
+            | Operation::Delete(_)
+            | Operation::Incr(_) => {}
+        }
+    }
+    writers.into_iter().collect()
+}
+
+/// What a `SetMany` within one slot writes; nothing of other operations.
+fn pairs_in_one_slot(operation: &Operation) -> &[(Key, Value)] {
+    let Operation::SetMany(pairs) = operation else { return &[] };
+    let is_in_one = pairs.iter().all(|pair| pair.0.0 / GROUP_LEN == pairs[0].0.0 / GROUP_LEN);
+    if is_in_one { pairs } else { &[] }
+}
+
+/// Whether a key may have been deleted, or have vanished, after `write` and before `read`.
+fn may_go_between(keys: &[KeyHistory], key: Key, write: &Record, read: &Record) -> bool {
+    let idx = keys.binary_search_by_key(&key, |it| it.key).expect("it was read");
+    let acts = keys[idx].entries.iter().map(|entry| &entry.timed);
+    let mut between =
+        acts.filter(|act| act.returned >= write.invoked && act.invoked <= read.returned);
+    between.any(|act| {
+        matches!(act.act, Act::Delete(None | Some(true)))
+            || act.written().is_some() && act.vanishes_from <= read.returned
+    })
+}
