@@ -15,6 +15,7 @@ pub mod acts;
 pub mod atomic;
 pub mod order;
 pub mod recalled;
+pub mod relaxed;
 pub mod search;
 
 #[cfg(test)]
@@ -49,8 +50,10 @@ const SHOWN_MAX: usize = 16;
 /// The first anomaly, by key: `not-linearizable`, `generation-back`, `value-in-two-generations`, `version-back`,
 /// `version-of-two-values`, `fractured-read` ([`atomic`]), `stale` ([`recalled`]), or `undecided` when a search took more than [`STEPS_MAX`] steps.
 pub fn check(history: &History) -> Result<(), Anomaly> {
+    let excused = (!history.tenures.is_empty()).then(|| relaxed::excused(history));
+    let history = excused.as_ref().unwrap_or(history);
     let keys = acts::split(history);
-    for key in &keys {
+    for key in keys.iter().filter(|key| !history.forfeited.contains(&key.key)) {
         for (generation, acts) in acts::generations(key)? {
             match search::linearizable(&acts, STEPS_MAX) {
                 Verdict::Yes => {}

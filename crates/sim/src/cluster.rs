@@ -10,18 +10,21 @@ pub mod conditions;
 pub mod copies;
 pub mod coverage;
 pub mod faults;
+pub mod journal;
 pub mod memory;
 pub mod node;
 pub mod operator;
 pub mod shards;
+pub mod takeover;
 pub mod trace;
 pub mod worker;
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
+use ringhold_cluster::map::{AckMode, Map};
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::{Phase, Role};
@@ -33,7 +36,9 @@ use ringhold_types::time::Duration;
 use crate::check::Anomaly;
 use crate::cluster::client::Client;
 use crate::cluster::conditions::{Conditions, RATE};
-use crate::cluster::coverage::{MINIMUMS, MINIMUMS_LIBRARY, MINIMUMS_TIGHT};
+use crate::cluster::coverage::{
+    MINIMUMS, MINIMUMS_LIBRARY, MINIMUMS_RELAXED, MINIMUMS_TAKEOVER, MINIMUMS_TIGHT,
+};
 use crate::cluster::faults::{Fault, Faults, Scene};
 use crate::cluster::node::{Design, Node, Successor};
 use crate::cluster::operator::Operator;
@@ -100,6 +105,11 @@ pub fn slot_of(key: u32) -> Slot {
     tag_of(key).1
 }
 
+/// Each group of keys and its slot.
+fn groups() -> impl Iterator<Item = (u32, Slot)> {
+    (0..GROUPS).map(|group| (group, slot_of(group * GROUP_LEN)))
+}
+
 /// What is special about a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Form {
@@ -115,6 +125,10 @@ enum Form {
     OneLink,
     /// The clients decide as the library's do.
     Library,
+    /// The keys are in a relaxed namespace.
+    Relaxed,
+    /// A majority of the voters is lost.
+    Takeover,
 }
 
 /// The cluster.
@@ -133,7 +147,7 @@ pub struct Cluster {
 }
 
 /// The cluster, as it can be run by name.
-pub const ENTRIES: [Entry; 6] = [
+pub const ENTRIES: [Entry; 8] = [
     Entry {
         name: "cluster",
         about: "Ringhold's cluster: nothing may be found",
@@ -169,6 +183,18 @@ pub const ENTRIES: [Entry; 6] = [
         about: "the cluster with clients that ask again, as the library's do",
         is_right: true,
         make: || Box::new(Cluster { form: Form::Library, ..Cluster::default() }),
+    },
+    Entry {
+        name: "cluster-relaxed",
+        about: "the cluster with its keys in a relaxed namespace",
+        is_right: true,
+        make: || Box::new(Cluster { form: Form::Relaxed, ..Cluster::default() }),
+    },
+    Entry {
+        name: "cluster-takeover",
+        about: "a majority of the voters is gone for good, and an operator forces a takeover",
+        is_right: true,
+        make: || Box::new(Cluster { form: Form::Takeover, ..Cluster::default() }),
     },
 ];
 
@@ -228,6 +254,11 @@ fn nodes(world: &World) -> impl Iterator<Item = &Node> {
     world.of_kind(Kind::Node).filter_map(|host| world.host(host).machine::<Node>())
 }
 
+/// The newest map that a running node has.
+fn newest_map(world: &World) -> Option<&Arc<Map>> {
+    nodes(world).map(|node| node.core().map()).max_by_key(|map| map.idx)
+}
+
 impl Cluster {
     fn add_clients(&self, world: &mut World, mix: &Mix, weights: Weights) {
         let Mix { nodes, keys, think, clients, .. } = *mix;
@@ -253,6 +284,9 @@ impl Cluster {
 
     /// Draws the faults that the seed has for certain.
     fn plan(&mut self, prng: &mut Prng) {
+        if self.form == Form::Takeover {
+            self.planned.push_back((Moment(prng.below(nanos(LATE_MAX))), Fault::MajorityGone));
+        }
         if self.form == Form::Common && prng.chance(SQUEEZED_PERCENT, 100) {
             self.planned.push_back((Moment::ZERO.after(SQUEEZE_FROM), Fault::Squeeze));
         }
@@ -339,14 +373,24 @@ impl System for Cluster {
         let links = KindSet::of(&[FaultKind::CutOneWay, FaultKind::CutBothWays]);
         Profile {
             nodes: match self.form {
-                Form::Common | Form::Tight | Form::Library => [3, 7],
+                Form::Common | Form::Tight | Form::Relaxed | Form::Takeover | Form::Library => {
+                    [3, 7]
+                }
                 Form::Pair => [2, 2],
                 Form::Witness | Form::OneLink => [3, 3],
             },
+            mode: (self.form == Form::Takeover).then_some(Mode::OneAtATime),
             clients: [8, 24],
-            keys: [200, KEYS_MAX],
+            // Few keys, so that a slot has several writes within the time that may be lost.
+            keys: if self.form == Form::Relaxed { [32, 46] } else { [200, KEYS_MAX] },
             operations_per_second: RATE,
-            kinds: if self.form == Form::OneLink { links } else { kinds() },
+            kinds: if self.form == Form::OneLink {
+                links
+            } else if self.form == Form::Takeover {
+                kinds().without(KindSet::of(&[FaultKind::Own]))
+            } else {
+                kinds()
+            },
             duration: Duration::from_secs(36),
             heal_max: Duration::from_secs(30),
             fault_length_max: Duration::from_secs(3),
@@ -372,6 +416,7 @@ impl System for Cluster {
             successor: if is_renamed { Successor::NewNode } else { Successor::SameNode },
             begins_after: Duration::ZERO,
             name_of: None,
+            ack: if self.form == Form::Relaxed { AckMode::Relaxed } else { AckMode::Strict },
             is_staggered: has_own,
             witness: (self.form == Form::Witness).then_some(WITNESS),
         };
@@ -383,10 +428,12 @@ impl System for Cluster {
             let begins_after = Duration::from_nanos(late);
             world.add_host(Kind::Node, Design { begins_after, ..design.clone() }.into_factory());
         }
-        if prng.chance(1, 2) && self.form != Form::OneLink && !is_renamed {
+        if prng.chance(1, 2) && !matches!(self.form, Form::OneLink | Form::Takeover) && !is_renamed
+        {
             let nodes = u8::try_from(hosts).expect("few nodes");
+            let has_modes = has_own && self.form != Form::Relaxed;
             let factory = move |birth: &Birth<'_>| -> Box<dyn Machine> {
-                Box::new(Operator::new(birth.seed, nodes, has_own))
+                Box::new(Operator::new(birth.seed, nodes, has_modes))
             };
             world.add_host(Kind::Client, Box::new(factory));
         }
@@ -400,6 +447,7 @@ impl System for Cluster {
 
     fn sample(&mut self, world: &mut World) -> Result<(), Anomaly> {
         self.conditions.measure(world);
+        self.faults.takeover.sample(world);
         Ok(())
     }
 
@@ -451,12 +499,14 @@ impl System for Cluster {
                 return Err(Anomaly { kind: "void", text });
             }
         }
-        let Some(map) = nodes(world).map(|node| node.core().map()).max_by_key(|map| map.idx) else {
+        let Some(map) = newest_map(world) else {
             return Ok(());
         };
         copies::compare(&nodes(world).collect::<Vec<_>>(), map)?;
         balance::check(&map.balancing)?;
-        let reset = Slot::all().find(|&slot| map.slot(slot).generation.0 > 1);
+        let doomed = &self.faults.takeover.doomed;
+        let reset = Slot::all()
+            .find(|&slot| map.slot(slot).generation.0 > 1 + u64::from(doomed.contains(slot)));
         match reset {
             Some(slot) if self.mode == Some(Mode::OneAtATime) => {
                 let text = format!("{slot:?} lost every copy: {:?}", map.slot(slot));
@@ -470,6 +520,8 @@ impl System for Cluster {
         match self.form {
             Form::Common => MINIMUMS,
             Form::Library => &MINIMUMS_LIBRARY,
+            Form::Relaxed => MINIMUMS_RELAXED,
+            Form::Takeover => MINIMUMS_TAKEOVER,
             Form::Tight => &MINIMUMS_TIGHT,
             Form::Pair | Form::Witness | Form::OneLink => &[],
         }

@@ -4,10 +4,11 @@
 //! asked for, or never; nobody calls it failed. Values are unique within a run, so a value names the write that it came
 //! from; counters count from 1.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_types::time::Duration;
 
+use crate::check::relaxed::Tenures;
 use crate::clock::Spread;
 use crate::machine::HostId;
 use crate::time::Moment;
@@ -160,12 +161,16 @@ pub struct History {
     open: BTreeMap<(HostId, CallId), usize>,
     /// Keys that may vanish at any time from a moment on, by eviction.
     evictable: BTreeMap<Key, Moment>,
+    /// Keys of which nothing is promised.
+    pub forfeited: BTreeSet<Key>,
     /// When each generation of a key began that was not told of in replies.
     resets: BTreeMap<(Key, u64), Moment>,
     /// The last use of each value that was kept, by the read that it came from.
     recalled: BTreeMap<(HostId, CallId), Recalled>,
     /// What the clocks of the nodes said.
     pub clocks: Spread,
+    /// Who served the keys of a relaxed namespace, and when.
+    pub tenures: Tenures,
 }
 
 impl History {
@@ -253,6 +258,10 @@ impl History {
     #[must_use]
     pub fn records(&self) -> &[Record] {
         &self.records
+    }
+
+    pub(crate) fn records_mut(&mut self) -> &mut [Record] {
+        &mut self.records
     }
 
     /// Operations that were answered with certainty.

@@ -16,6 +16,7 @@ use core::any::Any;
 
 use ringhold_types::time::{Duration, Instant, Now};
 
+use crate::check::relaxed::Serving;
 use crate::disk::Disk;
 use crate::history::{CallId, Key, Operation, Outcome, Value};
 
@@ -211,6 +212,13 @@ pub enum Output {
         key: Key,
         /// The generation that began.
         generation: u64,
+    },
+    /// How this machine serves keys of a relaxed namespace has changed. The oracle's, not an effect.
+    Serves {
+        /// Their group.
+        group: u32,
+        /// `None`: no longer.
+        serving: Option<Serving>,
     },
     /// Count a named event for this seed's coverage.
     Cover(&'static str),

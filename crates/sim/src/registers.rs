@@ -104,6 +104,7 @@ const WEIGHTS: Weights = Weights {
 fn common_profile() -> Profile {
     Profile {
         nodes: [3, 7],
+        mode: None,
         clients: [2, 12],
         keys: [8, 64],
         operations_per_second: 500,

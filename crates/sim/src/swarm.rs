@@ -30,6 +30,8 @@ pub struct Profile {
     pub keys: [u32; 2],
     /// Operations per simulated second of all clients together, if answers are quick.
     pub operations_per_second: u32,
+    /// How faults follow one another; `None`: that is drawn.
+    pub mode: Option<Mode>,
     /// Kinds of faults within the system's promises.
     pub kinds: KindSet,
     /// Simulated time with faults.
@@ -118,7 +120,7 @@ impl Mix {
         let think = Duration::from_secs(1) * clients / profile.operations_per_second.max(1);
         Self {
             seed,
-            mode: overrides.mode.unwrap_or(mode),
+            mode: profile.mode.or(overrides.mode).unwrap_or(mode),
             kinds: kinds.without(overrides.without),
             fault_gap: Duration::from_millis(gap),
             fault_length_max: Duration::from_nanos(length_max.min(nanos(profile.fault_length_max))),

@@ -19,7 +19,7 @@ use crate::digest::Digest;
 use crate::disk::{Disk, SyncMark};
 use crate::history::{History, Recalled};
 use crate::host::{Delivery, Host, Kind};
-use crate::machine::{DiskId, Factory, HostId, Input, Output, Outputs};
+use crate::machine::{DiskId, Factory, HostId, Input, Machine, Output, Outputs};
 use crate::network::{Item, Line, Network, NetworkProfile, Side};
 use crate::queue::Queue;
 use crate::time::{Moment, nanos};
@@ -252,6 +252,12 @@ impl World {
         &self.coverage
     }
 
+    /// The machine of a host, for a fault that strikes within it; `None` without a process or with another type.
+    pub fn machine_mut<M: Machine>(&mut self, host: HostId) -> Option<&mut M> {
+        let machine: &mut dyn core::any::Any = self.hosts[host.idx()].machine.as_deref_mut()?;
+        machine.downcast_mut()
+    }
+
     /// A host's disk, to be prepared by hand.
     pub fn disk_mut(&mut self, host: HostId) -> &mut Disk {
         &mut self.hosts[host.idx()].disk
@@ -467,6 +473,10 @@ impl World {
                 self.history.recall(host, call, recalled);
             }
             Output::Reset { key, generation } => self.history.reset(key, generation, self.now),
+            Output::Serves { group, serving } => {
+                self.note(|| format!("{host} serves group {group}: {serving:?}"));
+                self.history.tenures.note((host, group), serving, self.now);
+            }
             Output::Cover(event) => self.coverage.count(event),
             Output::Note(line) => self.note(|| format!("{host} {line}")),
         }

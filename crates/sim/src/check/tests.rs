@@ -4,6 +4,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::check::acts::{Act, Timed, generations, split};
+use crate::check::relaxed::Serving;
 use crate::check::search::{Verdict, linearizable};
 use crate::check::{Anomaly, brute, check};
 use crate::history::{CallId, History, Key, Operation, Outcome, Recalled, Reply, Value};
@@ -400,4 +401,37 @@ fn a_write_of_several_keys_of_one_slot_is_seen_whole_or_not_at_all() {
     assert_eq!(kind_of_read(&with(Operation::Set(Key(2), Value(4)), 12), [1, 4]), None);
     assert_eq!(kind_of_read(&with(Operation::Delete(Key(2)), 12), [1, 0]), None);
     assert_eq!(kind_of_read(&with(Operation::Delete(Key(2)), 25), [1, 0]), FRACTURED);
+}
+
+/// Whether these calls, with times in ms, may be those of a relaxed namespace. The successor of its first primary begins with `next` at 500, and
+/// lacks what was appended from 100 on; the first one serves until `until`.
+fn is_relaxed(calls: &[(Operation, u64, u64)], next: Serving, until: u64) -> bool {
+    let at = |ms| Moment(ms * MILLISECOND);
+    let call = |(operation, ms, seen): &(Operation, u64, u64)| {
+        (operation.clone(), at(*ms).0, at(ms + 1).0, done(*seen, 1, 0))
+    };
+    let mut history = history(&calls.iter().map(call).collect::<Vec<_>>());
+    let (old, new) = ((HostId(1), 0), (HostId(2), 0));
+    history.tenures.note(old, Some(Serving { epoch: 1, ..next }), at(0));
+    history.tenures.note(old, Some(Serving { epoch: 1, seq: next.seq + 1, ..next }), at(100));
+    history.tenures.note(new, Some(next), at(500));
+    history.tenures.note(old, None, at(until));
+    check(&history).is_ok()
+}
+
+#[test]
+fn a_relaxed_failover_loses_ten_milliseconds_and_is_stale_for_ten_seconds_at_most() {
+    let failover = Serving { generation: 1, epoch: 2, is_clean: false, seq: 1 };
+    let set = |value, ms| (Operation::Set(Key(1), Value(value)), ms, 0);
+    let get = |value, ms| (Operation::Get(Key(1)), ms, value);
+    let lost = |ms| [set(1, 10), set(2, ms), get(1, 600)];
+    assert!(is_relaxed(&lost(109), failover, 200));
+    assert!(!is_relaxed(&lost(111), failover, 200));
+    assert!(!is_relaxed(&lost(90), failover, 200));
+    assert!(!is_relaxed(&lost(109), Serving { is_clean: true, ..failover }, 200));
+    let stale = |value, ms| [set(1, 10), set(2, 20), set(3, 600), get(value, ms)];
+    assert!(is_relaxed(&stale(2, 700), failover, 800));
+    assert!(!is_relaxed(&stale(1, 700), failover, 800));
+    assert!(!is_relaxed(&stale(2, 900), failover, 800));
+    assert!(!is_relaxed(&stale(2, 11_000), failover, 20_000));
 }

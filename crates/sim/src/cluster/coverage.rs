@@ -108,3 +108,16 @@ pub const MINIMUMS_TIGHT: [Minimum; 9] = [
     minimum("room.transfer-refused", 20),
     minimum("removal.gave-up", 20),
 ];
+
+/// Where the keys are in a relaxed namespace.
+pub const MINIMUMS_RELAXED: &[Minimum] =
+    &[minimum("relaxed.may-be-lost", 50), minimum("relaxed.may-be-stale", 30)];
+
+/// Where a takeover is forced.
+pub const MINIMUMS_TAKEOVER: &[Minimum] = &[
+    minimum("cluster.taken-over", 90),
+    minimum("takeover.by-voter", 10),
+    minimum("takeover.by-observer", 10),
+    minimum("takeover.map-behind", 10),
+    minimum("takeover.epoch-ahead", 5),
+];

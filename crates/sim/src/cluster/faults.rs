@@ -14,6 +14,7 @@ use ringhold_types::time::Duration;
 use crate::cluster::KEYS_MAX;
 use crate::cluster::conditions::Conditions;
 use crate::cluster::node::{Design, Successor};
+use crate::cluster::takeover::{self, Ambush, Takeover};
 use crate::history::Key;
 use crate::host::{Kind, PauseKind};
 use crate::machine::HostId;
@@ -61,6 +62,8 @@ pub enum Fault {
     Accuser,
     /// All nodes have less memory than what is written: they evict, and backups are full.
     Squeeze,
+    /// A majority of the voters is gone for good; see [`takeover`].
+    MajorityGone,
 }
 
 impl Fault {
@@ -92,13 +95,14 @@ impl Fault {
             Self::Apart => "own.apart",
             Self::Accuser => "own.accuser-then-dead",
             Self::Squeeze => "own.squeeze",
+            Self::MajorityGone => "own.majority-gone",
         }
     }
 }
 
 /// What is done when a part of a fault is over.
 #[derive(Clone, Debug)]
-enum Deed {
+pub(super) enum Deed {
     Kill(HostId),
     Vanish(HostId),
     Start(HostId),
@@ -108,12 +112,22 @@ enum Deed {
     End(HostId),
     /// Segments arrive again.
     Deliver,
+    /// A link is cut until [`Deed::Reconnect`].
+    Cut(HostId, HostId),
+    Reconnect,
+    Ambush(Ambush),
+    /// Hosts are about to be lost for good.
+    Doom,
+    /// An operator has this one take over.
+    Force(HostId),
+    /// A new host takes the place of a lost one.
+    Replace(HostId, Design),
     /// There is memory enough again.
     Relieve(Rc<Conditions>),
 }
 
 /// What follows on the first part of a fault: what is done, and how long the part takes that begins with it. The last one is the end.
-type Rest = VecDeque<(Vec<Deed>, Duration)>;
+pub(super) type Rest = VecDeque<(Vec<Deed>, Duration)>;
 
 /// The faults under way.
 #[derive(Debug, Default)]
@@ -122,6 +136,8 @@ pub struct Faults {
     /// Of the last fault, how long its first part takes, if that is not to be drawn.
     first_length: Option<Duration>,
     count: u32,
+    /// What is known of a forced takeover.
+    pub takeover: Takeover,
 }
 
 /// The nodes that a fault may be about.
@@ -185,7 +201,7 @@ impl Faults {
         if is_over {
             self.active.remove(&fault);
         }
-        deeds.into_iter().for_each(|deed| act(world, deed));
+        deeds.into_iter().for_each(|deed| act(world, deed, &mut self.takeover));
         (!is_over).then_some(length)
     }
 }
@@ -231,6 +247,7 @@ fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Op
             at_end(vec![Deed::End(world.add_host(Kind::Guest, design.into_factory()))])
         }
         Fault::Squeeze => Some(squeeze(world, &scene.design.conditions)),
+        Fault::MajorityGone => takeover::strike(world, scene, prng),
         Fault::Loss => {
             world.lose_segments(1 + prng.below(LOST_PER_MILLE_MAX));
             at_end(vec![Deed::Deliver])
@@ -324,7 +341,7 @@ fn death_after(victim: HostId, cuts: &[(HostId, HostId)], prng: &mut Prng) -> Op
     Some(Rest::from([(vec![death], length), (end, Duration::ZERO)]))
 }
 
-fn act(world: &mut World, deed: Deed) {
+fn act(world: &mut World, deed: Deed, takeover: &mut Takeover) {
     match deed {
         Deed::Kill(host) => world.kill(host),
         Deed::Vanish(host) => world.vanish(host),
@@ -334,12 +351,18 @@ fn act(world: &mut World, deed: Deed) {
         Deed::End(host) if world.host(host).has_process() => world.kill(host),
         // It is about to be started again, which only the end of its host prevents.
         Deed::End(host) => world.vanish(host),
+        Deed::Cut(from, to) => takeover.cut(world, (from, to)),
+        Deed::Reconnect => takeover.mend(world),
+        Deed::Ambush(ambush) => takeover.lay(world, ambush),
+        Deed::Doom => takeover.doom(world),
+        Deed::Force(heir) => takeover.force(world, heir),
+        Deed::Replace(host, design) => world.replace_host(host, design.into_factory()),
         Deed::Deliver => world.lose_segments(0),
         Deed::Relieve(conditions) => conditions.is_tight.set(false),
     }
 }
 
 /// The place of one of so many; 0 of none.
-fn below(prng: &mut Prng, len: usize) -> usize {
+pub(super) fn below(prng: &mut Prng, len: usize) -> usize {
     usize::try_from(prng.below(len.max(1) as u64)).unwrap_or(0)
 }

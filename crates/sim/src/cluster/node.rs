@@ -2,12 +2,13 @@
 
 mod orders;
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use ringhold_cluster::codec::Encode as _;
-use ringhold_cluster::map::{ClusterId, Founding, Settings};
+use ringhold_cluster::map::{AckMode, ClusterId, Founding, Settings};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::{self, Expected};
 use ringhold_cluster::meta::membership::RaftId;
@@ -19,6 +20,7 @@ use ringhold_node::core::{Core, Identity};
 use ringhold_node::member::{
     Input as MemberInput, Origin, Output as MemberOutput, Participant, Write,
 };
+use ringhold_types::id::Member;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
@@ -64,6 +66,9 @@ pub struct Node {
     worker: Worker,
     memory: Memory,
     conditions: Rc<Conditions>,
+    ack: AckMode,
+    /// While an operator has it take the cluster over: the members that are gone for good.
+    rescue: Option<Vec<Member>>,
     syncs: u64,
     ticks: u64,
     /// When it begins, if it comes late.
@@ -113,6 +118,8 @@ pub struct Design {
     pub name_of: Option<u32>,
     /// Whether clients are served while its shards learn of a new map, one after the other.
     pub is_staggered: bool,
+    /// When writes are acknowledged.
+    pub ack: AckMode,
     /// The host that votes and holds no data.
     pub witness: Option<u32>,
 }
@@ -163,9 +170,13 @@ impl Node {
         let memory = Memory::new(HASH_SEED);
         let content_types = Arc::new(ContentTypes::default());
         let is_founder = matches!(origin, Origin::Found(_));
+        let mut shards = Shards::new(&memory, Arc::clone(&content_types), is_founder);
+        shards.journal = (design.ack == AckMode::Relaxed).then(RefCell::default);
         Self {
             participant: Participant::new(Now::default(), identity, &origin, (seeds, 0)),
-            shards: Shards::new(&memory, Arc::clone(&content_types), is_founder),
+            shards,
+            ack: design.ack,
+            rescue: None,
             worker: Worker::new(&memory, content_types),
             memory,
             conditions: Rc::clone(&design.conditions),
@@ -269,6 +280,7 @@ impl Node {
             }
             self.carry_out(wanted, out);
         }
+        self.shards.journal.iter_mut().for_each(|journal| journal.get_mut().tell(out));
         self.shards.covered.drain(..).for_each(|event| out.cover(event));
     }
 
@@ -380,6 +392,7 @@ impl Node {
         }
         if !self.is_over {
             self.ask_again(now, out);
+            self.take_over(now, out);
         }
     }
 }

@@ -21,6 +21,7 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
+use crate::cluster::journal::Journal;
 use crate::cluster::memory::Memory;
 use crate::cluster::worker::Worker;
 use crate::machine::Outputs;
@@ -63,6 +64,8 @@ pub struct Shards {
     pub post: RefCell<Post>,
     content_types: Arc<ContentTypes>,
     hash_seed: HashSeed,
+    /// Kept where keys are in a relaxed namespace.
+    pub journal: Option<RefCell<Journal>>,
     /// Events to be counted.
     pub covered: Vec<&'static str>,
     /// Entries that had to make room, as last counted.
@@ -90,6 +93,7 @@ impl Shards {
             hash_seed: memory.seed,
             covered: Vec::new(),
             evicted: 0,
+            journal: None,
             alone: is_founder.then(|| Arc::clone(&view)),
         };
         if !is_founder {
@@ -247,6 +251,9 @@ impl Cells for Shards {
 
     fn settle(&self, cell: &mut ShardCell, now: Now) {
         cell.flush(now);
+        if let (Some(journal), Some(replicas)) = (&self.journal, cell.replicas()) {
+            journal.borrow_mut().note(replicas);
+        }
         let Some(outbox) = cell.outbox() else { return };
         let mut post = self.post.borrow_mut();
         for (to, message) in outbox.messages.drain(..) {

@@ -3,8 +3,9 @@
 use ringhold_types::time::Duration;
 
 use crate::digest::mixed;
+use crate::disk::Disk;
 use crate::host::{Delivery, Pause, PauseKind};
-use crate::machine::{Birth, HostId};
+use crate::machine::{Birth, Factory, HostId};
 use crate::network::{Item, Phase, Side};
 use crate::time::{MILLISECOND, Moment};
 use crate::world::{Event, World};
@@ -75,6 +76,14 @@ impl World {
         }
     }
 
+    /// Puts another host in the place of one: it has an empty disk and other processes, the first of which starts at once.
+    pub fn replace_host(&mut self, host: HostId, factory: Factory) {
+        self.vanish(host);
+        let one = &mut self.hosts[host.idx()];
+        (one.disk, one.factory) = (Disk::default(), factory);
+        self.start(host);
+    }
+
     /// Closes an end in silence; a dial that nobody answered is gone altogether.
     fn close_unanswered(&mut self, line: crate::network::Line, side: Side) {
         let Some(connection) = self.network.get(line) else { return };
@@ -88,6 +97,7 @@ impl World {
     }
 
     fn process_ended(&mut self, host: HostId) {
+        self.history.tenures.end(host, self.now);
         let one = &mut self.hosts[host.idx()];
         one.machine = None;
         one.life += 1;

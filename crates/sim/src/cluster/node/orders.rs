@@ -7,6 +7,7 @@ use ringhold_cluster::command::Command;
 use ringhold_cluster::map::{AckMode, NamespaceRecord, Settings};
 use ringhold_cluster::node::{NodeName, NodeState};
 use ringhold_node::member::Input as MemberInput;
+use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 
 use super::Node;
@@ -85,9 +86,13 @@ impl Node {
         }
     }
 
-    /// Has the balancer act on what little happens in a run, and every read of another node's key ask for a loan.
+    /// Has the balancer act on what little happens in a run, and every read of another node's key ask for a loan; sets the mode of acknowledgements.
     pub(super) fn tune(&mut self, now: Now, out: &mut Outputs) {
         let is_known = self.core().me().is_some();
+        if is_known && self.core().map().ack != self.ack {
+            let command = Command::SetAck { ack: self.ack };
+            self.with_participant(now, MemberInput::Operate { command }, out);
+        }
         if is_known && self.core().map().balancing.tuning != TUNING {
             let command = Command::SetBalancer { tuning: TUNING };
             self.with_participant(now, MemberInput::Operate { command }, out);
@@ -106,6 +111,36 @@ impl Node {
             self.with_participant(now, MemberInput::Operate { command }, out);
         } else {
             self.awaited = None;
+        }
+    }
+
+    /// An operator says `cluster force-takeover` here, and then `node remove --dead` of each of these.
+    pub fn force_takeover(&mut self, gone: Vec<Member>) {
+        self.rescue = Some(gone);
+    }
+
+    /// Goes on with that, until the map shows all of it.
+    pub(super) fn take_over(&mut self, now: Now, out: &mut Outputs) {
+        let Some(gone) = self.rescue.take_if(|_| self.ticks.is_multiple_of(TICKS_PER_LOOK)) else {
+            return;
+        };
+        let map = Arc::clone(self.core().map());
+        if map.cluster_incarnation == 1 {
+            self.rescue = Some(gone);
+            return self.with_participant(now, MemberInput::TakeOver, out);
+        }
+        out.cover("cluster.taken-over");
+        let removal = |&member: &Member| {
+            let weight = map.node(member.node).map(|it| it.announced.weight).unwrap_or_default();
+            let leaving = Command::SetNode { node: member.node, state: NodeState::Leaving, weight };
+            [Command::DeclareDead { member, term: None }, leaving]
+                .into_iter()
+                .find(|command| map.is_changed_by(0, command))
+        };
+        let commands: Vec<Command> = gone.iter().filter_map(removal).collect();
+        self.rescue = (!commands.is_empty()).then_some(gone);
+        for command in commands {
+            self.with_participant(now, MemberInput::Operate { command }, out);
         }
     }
 

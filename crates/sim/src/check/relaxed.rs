@@ -1,0 +1,128 @@
+//! What a relaxed namespace promises: it is linearizable, with two exceptions when a primary is replaced by a failover.
+//!
+//! - **Loss.** What the old primary acknowledged within [`LAG`] of the first operation that its successor lacks may be lost.
+//! - **Stale reads.** Until the old primary stops serving, and for [`STALE`] at most, a read may see the state as of the failover.
+//!
+//! Replies do not say which primary they are of, so nodes tell their [`Tenures`]. [`excused`] takes exactly these two exceptions out of a
+//! history; what is left is checked like that of a strict namespace. A hand-over excuses nothing.
+
+use std::collections::BTreeMap;
+
+use ringhold_cluster::marks::mark;
+use ringhold_types::time::Duration;
+
+use crate::history::{History, Operation, Outcome, Record};
+use crate::machine::HostId;
+use crate::time::Moment;
+use crate::workload::GROUP_LEN;
+
+/// The promised 10 ms, by a clock that is 4 % slow.
+pub const LAG: Duration = Duration::from_micros(10_417);
+/// The promised ten seconds, by such a clock.
+pub const STALE: Duration = Duration::from_millis(10_417);
+
+/// The state of a primary that serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Serving {
+    /// The slot's generation.
+    pub generation: u64,
+    /// Its epoch.
+    pub epoch: u64,
+    /// Whether that began with a hand-over.
+    pub is_clean: bool,
+    /// Its last operation.
+    pub seq: u64,
+}
+
+/// The time in which one primary served a slot.
+#[derive(Clone, Debug)]
+struct Tenure {
+    host: HostId,
+    first: Serving,
+    from: Moment,
+    until: Moment,
+    /// When its log grew, and up to which operation.
+    appended: Vec<(Moment, u64)>,
+}
+
+/// The primaries of each group of keys, by group and epoch; empty where nothing is relaxed.
+#[derive(Clone, Debug, Default)]
+pub struct Tenures(BTreeMap<(u32, u64), Tenure>);
+
+/// What one failover excuses, each from and until.
+#[derive(Debug)]
+struct Failover {
+    lost: Option<[Moment; 2]>,
+    stale: Option<[Moment; 2]>,
+}
+
+impl Tenures {
+    /// Whether no node has told any.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// A host has begun to serve a group, or has appended to its log; `None`: it has stopped.
+    pub fn note(&mut self, (host, group): (HostId, u32), serving: Option<Serving>, at: Moment) {
+        for (_, tenure) in self.0.range_mut((group, 0)..(group + 1, 0)) {
+            if tenure.host == host && serving.is_none_or(|it| it.epoch != tenure.first.epoch) {
+                tenure.until = tenure.until.min(at);
+            }
+        }
+        let Some(first) = serving else { return };
+        let new = Tenure { host, first, from: at, until: Moment::NEVER, appended: Vec::new() };
+        self.0.entry((group, first.epoch)).or_insert(new).appended.push((at, first.seq));
+    }
+
+    /// The process of a host has ended.
+    pub fn end(&mut self, host: HostId, at: Moment) {
+        for tenure in self.0.values_mut().filter(|tenure| tenure.host == host) {
+            tenure.until = tenure.until.min(at);
+        }
+    }
+
+    fn failovers(&self) -> BTreeMap<u32, Vec<Failover>> {
+        let mut failovers: BTreeMap<u32, Vec<Failover>> = BTreeMap::new();
+        for ((&(group, _), old), (&(next, _), new)) in self.0.iter().zip(self.0.iter().skip(1)) {
+            let is_handed_over = new.first.is_clean && new.first.epoch == old.first.epoch + 1;
+            if group != next || is_handed_over || new.first.generation != old.first.generation {
+                continue;
+            }
+            let lost = old.appended.iter().find(|appended| appended.1 > new.first.seq);
+            failovers.entry(group).or_default().push(Failover {
+                lost: lost.map(|&(at, _)| [at, at.after(LAG)]),
+                stale: (old.until > new.from)
+                    .then(|| [new.from, old.until.min(new.from.after(STALE))]),
+            });
+        }
+        failovers
+    }
+}
+
+/// The history in which what may be lost is in doubt, and a read that may be stale begins with the failover.
+#[must_use]
+pub fn excused(history: &History) -> History {
+    let failovers = history.tenures.failovers();
+    let mut excused = history.clone();
+    for record in excused.records_mut() {
+        let Outcome::Done(reply) = record.outcome else { continue };
+        let Record { invoked, returned, .. } = *record;
+        let overlaps = |&[from, until]: &[Moment; 2]| invoked <= until && returned >= from;
+        let is_conditional =
+            matches!(record.operation, Operation::Cas { .. } | Operation::Delete(_));
+        let is_read = !record.operation.is_write() || is_conditional && !reply.is_applied;
+        let its = record.operation.keys().filter_map(|key| failovers.get(&(key.0 / GROUP_LEN)));
+        for failover in its.flatten() {
+            if failover.lost.as_ref().is_some_and(overlaps) {
+                mark("relaxed.may-be-lost");
+                record.outcome = if is_read { Outcome::NotApplied } else { Outcome::Unknown };
+                record.returned = Moment::NEVER;
+            } else if let Some([from, _]) = failover.stale.filter(|it| is_read && overlaps(it)) {
+                mark("relaxed.may-be-stale");
+                record.invoked = record.invoked.min(from);
+            }
+        }
+    }
+    excused
+}

@@ -1,0 +1,39 @@
+//! Which slots with keys a node serves, and how their logs grow: what [`crate::check::relaxed`] has to know.
+
+use ringhold_cluster::replication::{Phase, Replicas, Role};
+
+use crate::check::relaxed::Serving;
+use crate::cluster::{GROUPS, groups};
+use crate::machine::{Output, Outputs};
+
+/// Of one node.
+#[derive(Debug, Default)]
+pub struct Journal {
+    last: [Option<Serving>; GROUPS as usize],
+    untold: Vec<Output>,
+}
+
+impl Journal {
+    /// Notes what a step of a shard has changed.
+    pub fn note(&mut self, replicas: &Replicas) {
+        for (group, slot) in groups().filter(|&(_, slot)| replicas.has(slot)) {
+            let config = replicas.view().map.slot(slot);
+            let is_serving =
+                matches!(replicas.role(slot), Role::Primary(Phase::Serving | Phase::Quiesce(_)));
+            let serving = is_serving.then(|| Serving {
+                generation: config.generation.0,
+                epoch: config.epoch.0,
+                is_clean: config.is_clean,
+                seq: replicas.last(slot).0,
+            });
+            if std::mem::replace(&mut self.last[group as usize], serving) != serving {
+                self.untold.push(Output::Serves { group, serving });
+            }
+        }
+    }
+
+    /// Hands that to the history.
+    pub fn tell(&mut self, out: &mut Outputs) {
+        self.untold.drain(..).for_each(|output| out.push(output));
+    }
+}
