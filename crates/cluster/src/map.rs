@@ -32,6 +32,8 @@ pub const NAMESPACE_NAME_LEN_MAX: usize = 128;
 
 /// No log has more entries than two to this power: as many come in a thousand years.
 const LOG_LEN_LOG2_MAX: u32 = 40;
+/// Epochs of each slot that a new log leaves out: more than the old one can have begun without its successor's knowing.
+const EPOCHS_SKIPPED: u64 = 1 << 10;
 
 /// One of these is drawn for a cluster by its first node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -253,13 +255,22 @@ impl Map {
 
     /// The map that a new log of the same cluster begins with, which `by` keeps, when the voters of the old one are gone for good. Its index is
     /// beyond any that the old one can still reach, so whoever hears of both takes this one for newer.
+    ///
+    /// Every slot begins a new epoch: a survivor may have promised one that only the lost voters' map had, and would never serve or follow below it.
     #[must_use]
     pub fn taken_over(&self, by: NodeId) -> Self {
         // Two that take over at a time begin logs of different numbers, of which the greater one is followed.
         let cluster_incarnation = self.cluster_incarnation.saturating_add(1 + by.0);
         let first = u64::from(cluster_incarnation) << LOG_LEN_LOG2_MAX;
         let idx = MapIdx(first.max(self.idx.0.saturating_add(1)));
-        Self { idx, cluster_incarnation, ..self.clone() }
+        let mut map = Self { idx, cluster_incarnation, ..self.clone() };
+        let skipped = EPOCHS_SKIPPED * u64::from(cluster_incarnation - self.cluster_incarnation);
+        map.change_slots((&self.slots().collect(), self.idx), |config, _| {
+            config.epoch = Epoch(config.epoch.0.saturating_add(skipped));
+            config.is_clean = false;
+            true
+        });
+        map
     }
 
     /// Who holds `slot`.
