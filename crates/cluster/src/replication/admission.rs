@@ -92,8 +92,8 @@ impl Replicas {
         let followers = replica.primary.iter().flat_map(|primary| &primary.followers);
         let mut timed = followers
             .filter(|follower| required.contains(&follower.member))
-            .filter_map(|follower| follower.timed);
-        replica.tail.len() > LAG_LEN_MAX || timed.any(|(_, at)| now.since(at) > LAG_MAX)
+            .filter_map(|follower| follower.timed.map(|_| follower.owes_since));
+        replica.tail.len() > LAG_LEN_MAX || timed.any(|at| now.since(at) > LAG_MAX)
     }
 
     /// Whether a member that has to acknowledge what is written to `slot` has hardly any room left.

@@ -229,6 +229,7 @@ impl Replicas {
             sent_at: now,
             answered_at: now,
             timed: None,
+            owes_since: now,
         });
         self.send_sync(slot, (member, sid), out);
     }
@@ -361,8 +362,10 @@ impl Replicas {
                     // What is older and not acknowledged keeps its time.
                     follower.sent_at = now;
                 }
-                let newest = follower.next.before();
-                follower.timed.get_or_insert((newest, now));
+                if follower.timed.is_none() {
+                    follower.timed = Some((follower.next.before(), now));
+                    follower.owes_since = now;
+                }
                 let (sid, stamp) = (follower.sid, replica.tail.stamp());
                 let body = Body::Replicate { epoch, sid, prev, operations, commit, stamp };
                 out.messages.push((follower.member, Message { slot, body }));
@@ -504,6 +507,7 @@ impl Replicas {
             took = Some(now.since(at));
             // What was sent since is timed together, from now on.
             follower.timed = (follower.matched < last).then_some((last, now));
+            follower.owes_since = at;
         }
         if follower.matched < last {
             // What is on its way has its time from here on.

@@ -129,6 +129,8 @@ pub(super) struct Follower {
     pub(super) answered_at: Instant,
     /// An operation that it has not acknowledged yet, and when that was sent.
     pub(super) timed: Option<(Seq, Instant)>,
+    /// While one is timed: nothing that it has not acknowledged was sent before this.
+    pub(super) owes_since: Instant,
 }
 
 /// A member that is being given the slot's data.

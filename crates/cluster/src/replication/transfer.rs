@@ -201,6 +201,7 @@ impl Replicas {
             sent_at: now,
             answered_at: now.after(under_way),
             timed: None,
+            owes_since: now,
         });
         let stamp = store.stamp(slot);
         let body = Body::TransferDone { sid, number: parts + 1, base, tail, stamp };
