@@ -21,6 +21,7 @@ use crate::map::{
     AckMode, Config, FILLING_MAX, Filling, ISR_MAX, Map, NAMESPACE_NAME_LEN_MAX, NamespaceRecord,
     Settings,
 };
+use crate::marks::mark;
 use crate::mutants::{Rule, without};
 use crate::node::{Announcement, NodeName, NodeRecord, NodeState};
 use crate::slots::SlotSet;
@@ -354,11 +355,15 @@ impl Map {
                 };
                 self.each(batch, |config, _| {
                     let is_due = leave(config, *by);
+                    if is_due {
+                        mark("map.resign");
+                    }
                     let next = config.isr.iter().copied().find(is_alive);
                     if is_due
                         && config.primary == Some(*by)
                         && let Some(next) = next
                     {
+                        mark("map.resign-of-primary");
                         promote(config, next, true);
                     }
                     is_due

@@ -47,7 +47,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::effect::{EffectBuffer, EffectBytes};
 use crate::map::{FILLING_MAX, ISR_MAX, Map};
-use crate::message::{Body, Message, Stamp};
+use crate::message::{Body, Message, Position, Stamp};
 use crate::mutants::{Rule, without};
 use crate::slots::SlotSet;
 use crate::view::View;
@@ -389,6 +389,12 @@ impl Replicas {
     #[must_use]
     pub fn last(&self, slot: Slot) -> Seq {
         self.replica(slot).tail.last().seq
+    }
+
+    /// The operation `seq` of `slot` with its epoch; `None`: it is no longer kept, or has not come.
+    #[must_use]
+    pub fn position(&self, slot: Slot, seq: Seq) -> Option<Position> {
+        self.replica(slot).tail.at(seq)
     }
 
     /// Every in-sync member of `slot` has everything up to here, as far as is known.

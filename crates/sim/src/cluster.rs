@@ -10,6 +10,7 @@ pub mod conditions;
 pub mod copies;
 pub mod coverage;
 pub mod faults;
+pub mod invariants;
 pub mod journal;
 pub mod memory;
 pub mod node;
@@ -20,7 +21,8 @@ pub mod trace;
 pub mod worker;
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
@@ -40,6 +42,7 @@ use crate::cluster::coverage::{
     MINIMUMS, MINIMUMS_LIBRARY, MINIMUMS_RELAXED, MINIMUMS_TAKEOVER, MINIMUMS_TIGHT,
 };
 use crate::cluster::faults::{Fault, Faults, Scene};
+use crate::cluster::invariants::Invariants;
 use crate::cluster::node::{Design, Node, Successor};
 use crate::cluster::operator::Operator;
 use crate::coverage::Minimum;
@@ -48,7 +51,7 @@ use crate::host::Kind;
 use crate::machine::{Birth, HostId, Machine};
 use crate::swarm::{Mix, Mode, Profile};
 use crate::system::{Entry, System};
-use crate::time::{Moment, nanos};
+use crate::time::{MILLISECOND, Moment, nanos};
 use crate::workload::{GROUP_LEN, Source, Weights};
 use crate::world::World;
 
@@ -141,8 +144,9 @@ pub struct Cluster {
     /// What its nodes are made of.
     design: Option<Design>,
     faults: Faults,
+    invariants: Invariants,
     /// The faults that this seed has for certain, and from when on each is due.
-    planned: VecDeque<(Moment, Fault)>,
+    planned: Vec<(Moment, Fault)>,
     conditions: Rc<Conditions>,
 }
 
@@ -215,10 +219,14 @@ const WEIGHTS: Weights = Weights {
 const HOT_PERCENT: u64 = 40;
 /// Clients that only read, and only while the others are held up: enough for the whole rate.
 const PROBES: u32 = 18;
-/// In so many hundredths of the seeds memory is tight for a while.
-const SQUEEZED_PERCENT: u64 = 50;
-/// That comes late: from then on the checker has to accept that any key is gone.
-const SQUEEZE_FROM: Duration = Duration::from_secs(28);
+/// Faults that do not depend on a seed's mix: in how many hundredths of the seeds, and when they become due, in ms.
+const PLANS: [(Fault, u64, Range<u64>); 4] = [
+    // Late: from then on the checker has to accept that any key is gone.
+    (Fault::Squeeze, 50, 27_000..29_000),
+    (Fault::Garble, 25, 0..28_000),
+    (Fault::Distant, 25, 0..28_000),
+    (Fault::ManySilent, 6, 0..10_000),
+];
 /// Nodes from this one on may come late, within this time.
 const LATE_FROM: u32 = 3;
 const LATE_MAX: Duration = Duration::from_secs(10);
@@ -285,10 +293,13 @@ impl Cluster {
     /// Draws the faults that the seed has for certain.
     fn plan(&mut self, prng: &mut Prng) {
         if self.form == Form::Takeover {
-            self.planned.push_back((Moment(prng.below(nanos(LATE_MAX))), Fault::MajorityGone));
+            self.planned.push((Moment(prng.below(nanos(LATE_MAX))), Fault::MajorityGone));
         }
-        if self.form == Form::Common && prng.chance(SQUEEZED_PERCENT, 100) {
-            self.planned.push_back((Moment::ZERO.after(SQUEEZE_FROM), Fault::Squeeze));
+        for (fault, percent, due_ms) in PLANS {
+            if self.form == Form::Common && prng.chance(percent, 100) {
+                let due_ms = due_ms.start + prng.below(due_ms.end - due_ms.start);
+                self.planned.push((Moment(due_ms * MILLISECOND), fault));
+            }
         }
     }
 
@@ -353,6 +364,24 @@ impl Cluster {
                     node.core().me() == primary && node.role(slot) == Role::Primary(Phase::Serving)
                 })
             })
+    }
+
+    /// No copy fails a check, unless it was made to, or a forced takeover has gone back to an older map.
+    fn check_voids(&self, world: &World) -> Result<(), Anomaly> {
+        for node in nodes(world) {
+            let me = node.core().me();
+            let is_excused = |slot| {
+                self.conditions.was_garbled(slot, me) || self.faults.takeover.doomed.contains(slot)
+            };
+            let post = node.shards().post.borrow();
+            if let Some((slot, check)) = post.voided.iter().find(|it| !is_excused(it.0)) {
+                return Err(Anomaly {
+                    kind: "void",
+                    text: format!("{me:?} {slot:?} failed {check}"),
+                });
+            }
+        }
+        Ok(())
     }
 
     fn check_waits(&self, world: &World) -> Result<(), Anomaly> {
@@ -445,10 +474,16 @@ impl System for Cluster {
         self.plan(&mut prng);
     }
 
-    fn sample(&mut self, world: &mut World) -> Result<(), Anomaly> {
+    fn after_step(&mut self, world: &World, host: HostId) -> Result<(), Anomaly> {
+        world.host(host).machine::<Node>().inspect(|node| self.invariants.note(node.core().map()));
+        Ok(())
+    }
+
+    fn sample(&mut self, world: &mut World, is_calm: bool) -> Result<(), Anomaly> {
         self.conditions.measure(world);
         self.faults.takeover.sample(world);
-        Ok(())
+        self.check_voids(world)?;
+        self.invariants.sample(world, is_calm)
     }
 
     /// Every slot is served by a primary with all its copies, everybody knows the same map and hears the others directly, and
@@ -475,10 +510,12 @@ impl System for Cluster {
     }
 
     fn planned_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
-        let &(_, fault) = self.planned.front().filter(|planned| planned.0 <= world.now())?;
-        let scene = self.scene(world)?;
-        let number = self.faults.begin(world, &scene, fault, prng)?;
-        self.planned.pop_front();
+        let (scene, now) = (self.scene(world)?, world.now());
+        let mut due = self.planned.iter().enumerate().filter(|(_, planned)| planned.0 <= now);
+        let (idx, number) = due.find_map(|(idx, planned)| {
+            Some((idx, self.faults.begin(world, &scene, planned.1, prng)?))
+        })?;
+        self.planned.remove(idx);
         Some(number)
     }
 
@@ -492,13 +529,8 @@ impl System for Cluster {
 
     /// With one fault at a time nothing is lost, so no slot is set back.
     fn at_end(&mut self, world: &World) -> Result<(), Anomaly> {
-        for node in nodes(world) {
-            node.check_invariants();
-            if let Some((slot, check)) = node.voided() {
-                let text = format!("{:?} {slot:?} failed {check}", node.core().me());
-                return Err(Anomaly { kind: "void", text });
-            }
-        }
+        nodes(world).for_each(Node::check_invariants);
+        self.check_voids(world)?;
         let Some(map) = newest_map(world) else {
             return Ok(());
         };

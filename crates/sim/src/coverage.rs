@@ -45,6 +45,20 @@ pub struct Minimum {
     pub event: &'static str,
     /// In how many of a hundred seeds, 0 to 100.
     pub percent: u64,
+    /// It is asked for only in a run of so many seeds, and then at least once.
+    pub seeds_min: u64,
+}
+
+/// An event that must happen in so many of a hundred seeds.
+#[must_use]
+pub const fn minimum(event: &'static str, percent: u64) -> Minimum {
+    Minimum { event, percent, seeds_min: 0 }
+}
+
+/// An event that must happen at least once in a run of so many seeds or more.
+#[must_use]
+pub const fn rare(event: &'static str, seeds_min: u64) -> Minimum {
+    Minimum { event, percent: 0, seeds_min }
 }
 
 impl Shares {
@@ -67,7 +81,14 @@ impl Shares {
 
     /// The minimums that were not reached.
     pub fn missed(&self, minimums: &[Minimum]) -> Vec<Minimum> {
-        minimums.iter().copied().filter(|one| self.percent(one.event) < one.percent).collect()
+        let is_missed = |one: &Minimum| {
+            self.percent(one.event) < one.percent || !self.events.contains_key(one.event)
+        };
+        minimums
+            .iter()
+            .copied()
+            .filter(|one| self.seeds >= one.seeds_min && is_missed(one))
+            .collect()
     }
 
     /// One line per event: name, percent of seeds, times in all.

@@ -197,6 +197,7 @@ pub struct Injector {
     heal_max: Duration,
     active: Vec<Active>,
     next: Moment,
+    is_calm: bool,
     /// Since when everything has been repaired, and the system has not yet said that it is healed.
     healing_since: Option<Moment>,
 }
@@ -218,6 +219,7 @@ impl Injector {
             heal_max: mix.heal_max,
             active: Vec::new(),
             next: CALM_START,
+            is_calm: true,
             healing_since: Some(Moment::ZERO),
         }
     }
@@ -279,6 +281,11 @@ impl Injector {
             self.next = if is_struck { self.due_repair() } else { now.after(self.drawn_gap()) };
         }
         Ok(())
+    }
+
+    /// Whether no fault was under way since the last call.
+    pub fn take_calm(&mut self) -> bool {
+        core::mem::replace(&mut self.is_calm, self.active.is_empty())
     }
 
     /// Ends all faults.
@@ -356,6 +363,7 @@ impl Injector {
 
     /// Sets the time at which a fault that has just struck is repaired.
     fn begin(&mut self, world: &World, system: &dyn System, kind: FaultKind, repair: Repair) {
+        self.is_calm = false;
         let drawn = 10 * MILLISECOND + self.prng.below(nanos(self.length_max));
         let fixed = if let Repair::Own(fault) = repair { system.own_length(fault) } else { None };
         let length = fixed.map_or(drawn, nanos);

@@ -269,7 +269,10 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     print_totals(&entry, &totals, begin.elapsed().as_secs_f64());
     let missed = totals.shares.missed((entry.make)().minimums());
     for one in missed.iter().filter(|_| args.coverage) {
-        println!("{} happened in less than {} % of the seeds", one.event, one.percent);
+        match one.percent {
+            0 => println!("{} never happened", one.event),
+            percent => println!("{} happened in less than {percent} % of the seeds", one.event),
+        }
     }
     let is_as_expected = (totals.anomalies == 0) == entry.is_right;
     let is_covered = missed.is_empty() || !args.coverage;

@@ -201,9 +201,9 @@ impl System for Register {
 
     fn minimums(&self) -> &'static [Minimum] {
         &[
-            Minimum { event: "register.takeover", percent: 100 },
-            Minimum { event: "register.state-sent", percent: 50 },
-            Minimum { event: "register.in-doubt", percent: 20 },
+            Minimum { event: "register.takeover", percent: 100, seeds_min: 0 },
+            Minimum { event: "register.state-sent", percent: 50, seeds_min: 0 },
+            Minimum { event: "register.in-doubt", percent: 20, seeds_min: 0 },
         ]
     }
 }

@@ -106,7 +106,7 @@ fn drive(
     let end = Moment::ZERO.after(mix.duration);
     while world.now() < end {
         let until = injector.due().min(end);
-        advance(world, system, until)?;
+        advance(world, system, injector, until)?;
         if world.now() < end && injector.act(world, system).is_err() {
             return Err(not_healed(mix));
         }
@@ -118,11 +118,11 @@ fn drive(
             return Err(not_healed(mix));
         }
         let until = world.now().after(HEAL_POLL);
-        advance(world, system, until)?;
+        advance(world, system, injector, until)?;
     }
     let before = world.history().done_count();
     let until = world.now().after(PROGRESS);
-    advance(world, system, until)?;
+    advance(world, system, injector, until)?;
     if mix.clients > 0 && world.history().done_count() == before {
         let text = format!("no answer within {PROGRESS:?} after the system healed");
         return Err(Anomaly { kind: "no-progress", text });
@@ -130,8 +130,15 @@ fn drive(
     system.at_end(world)
 }
 
-fn advance(world: &mut World, system: &mut dyn System, until: Moment) -> Result<(), Anomaly> {
-    let mut stepped = Vec::new();
+fn advance(
+    world: &mut World,
+    system: &mut dyn System,
+    injector: &mut Injector,
+    until: Moment,
+) -> Result<(), Anomaly> {
+    // Those that a fault or its repair has stepped.
+    let mut stepped = world.stepped().to_vec();
+    stepped.iter().try_for_each(|&host| system.after_step(world, host))?;
     loop {
         let sample_at = Moment((world.now().0 + 1).next_multiple_of(SAMPLE_NANOS));
         while let Some(hosts) = world.turn(until.min(sample_at)) {
@@ -144,7 +151,7 @@ fn advance(world: &mut World, system: &mut dyn System, until: Moment) -> Result<
         if until < sample_at {
             return Ok(());
         }
-        system.sample(world)?;
+        system.sample(world, injector.take_calm())?;
     }
 }
 

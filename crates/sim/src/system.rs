@@ -37,13 +37,13 @@ pub trait System {
         Ok(())
     }
 
-    /// Looks at all hosts at once, every 20 ms: checks that cost too much for each step, and what it steers.
+    /// Looks at all hosts at once, every 20 ms: checks that cost too much for each step, and what it steers. `is_calm`: no fault was under way since the last call.
     ///
     /// # Errors
     ///
     /// What must not be.
-    fn sample(&mut self, world: &mut World) -> Result<(), Anomaly> {
-        let _: &mut World = world;
+    fn sample(&mut self, world: &mut World, is_calm: bool) -> Result<(), Anomaly> {
+        let _: (&mut World, bool) = (world, is_calm);
         Ok(())
     }
 

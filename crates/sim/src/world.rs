@@ -308,6 +308,12 @@ impl World {
         Some(&self.stepped)
     }
 
+    /// The machines that were stepped since the last [`World::turn`] began.
+    #[must_use]
+    pub fn stepped(&self) -> &[HostId] {
+        &self.stepped
+    }
+
     /// Lets everything happen up to `end`.
     pub fn run_until(&mut self, end: Moment) {
         while self.turn(end).is_some() {}

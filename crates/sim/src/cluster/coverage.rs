@@ -3,11 +3,7 @@
 //! `map.…` are the commands of the metadata log, `fence.…`, `accusation.…`, `removal.…`, `death.…`, `room.…`, `lead.…` and `detour.…` arms of the protocol
 //! ([`ringhold_cluster::marks`]), `own.…` the faults of [`super::faults`].
 
-use crate::coverage::Minimum;
-
-const fn minimum(event: &'static str, percent: u64) -> Minimum {
-    Minimum { event, percent }
-}
+use crate::coverage::{Minimum, minimum, rare};
 
 /// Where there is memory enough.
 pub const MINIMUMS: &[Minimum] = &[
@@ -58,6 +54,11 @@ pub const MINIMUMS: &[Minimum] = &[
     minimum("loan.given", 50),
     minimum("loan.recalled", 50),
     minimum("loan.used", 30),
+    minimum("map.resign", 10),
+    rare("map.resign-of-primary", 200),
+    rare("map.drop-namespace", 200),
+    rare("death.declared", 200),
+    rare("death.too-many", 200),
     minimum("map.set-node", 20),
     minimum("map.set-cluster", 5),
     minimum("map.put-namespace", 5),
@@ -76,12 +77,15 @@ pub const MINIMUMS: &[Minimum] = &[
     minimum("accusation.lost", 5),
     minimum("accusation.tie", 25),
     minimum("accusation.first-of-tie", 5),
+    rare("accusation.second-of-tie", 2000),
     minimum("accusation.taken-back", 25),
     minimum("accusation.lapsed", 5),
+    rare("removal.gave-up", 2000),
     minimum("removal.slow", 5),
     minimum("removal.planned", 50),
     minimum("lead.abdicates", 20),
     minimum("detour.taken", 40),
+    minimum("detour.dead-end", 10),
     minimum("detour.repeated", 10),
 ];
 

@@ -13,7 +13,7 @@ use ringhold_types::time::Duration;
 
 use crate::cluster::KEYS_MAX;
 use crate::cluster::conditions::Conditions;
-use crate::cluster::node::{Design, Successor};
+use crate::cluster::node::{Design, Node, Successor};
 use crate::cluster::takeover::{self, Ambush, Takeover};
 use crate::history::Key;
 use crate::host::{Kind, PauseKind};
@@ -32,6 +32,10 @@ const APART_MS: u64 = 2500;
 const ACCUSING_MS: [u64; 2] = [650, 950];
 /// So many thousandths of all segments are lost, at most, where some are.
 const LOST_PER_MILLE_MAX: u64 = 50;
+/// Each way of a slow link takes so long: a round trip is longer than the 600 ms that make a suspect.
+const DISTANCE: Duration = Duration::from_millis(330);
+/// How long many stand still beyond the first part of the fault.
+const SILENCE: Duration = Duration::from_millis(16_000);
 /// How long memory is tight where it is not always.
 const SQUEEZE: Duration = Duration::from_millis(2500);
 /// What a fault has set off has arrived after this.
@@ -62,6 +66,12 @@ pub enum Fault {
     Accuser,
     /// All nodes have less memory than what is written: they evict, and backups are full.
     Squeeze,
+    /// Messages about slots are falsified: copies fail a check, and resign.
+    Garble,
+    /// The link between two nodes is so slow that each suspects the other: their accusations tie.
+    Distant,
+    /// As many nodes stand still as the voters can do without, for longer than the dead may be silent. They are too many to be declared dead.
+    ManySilent,
     /// A majority of the voters is gone for good; see [`takeover`].
     MajorityGone,
 }
@@ -95,6 +105,9 @@ impl Fault {
             Self::Apart => "own.apart",
             Self::Accuser => "own.accuser-then-dead",
             Self::Squeeze => "own.squeeze",
+            Self::Garble => "own.garble",
+            Self::Distant => "own.distant",
+            Self::ManySilent => "own.many-silent",
             Self::MajorityGone => "own.majority-gone",
         }
     }
@@ -112,6 +125,10 @@ pub(super) enum Deed {
     End(HostId),
     /// Segments arrive again.
     Deliver,
+    /// A link is as fast as before.
+    Quicken(HostId, HostId),
+    /// Messages are true again.
+    Ungarble(Rc<Conditions>),
     /// A link is cut until [`Deed::Reconnect`].
     Cut(HostId, HostId),
     Reconnect,
@@ -153,6 +170,18 @@ pub struct Scene {
     pub design: Design,
     /// Whether the promises for one fault at a time are tried.
     pub is_one_at_a_time: bool,
+}
+
+impl Scene {
+    /// The nodes that vote and those that do not; `None`: nobody leads, or not all are there.
+    pub(super) fn voters_and_others(&self, world: &World) -> Option<(Vec<HostId>, Vec<HostId>)> {
+        let log_of = |host: HostId| world.host(host).machine::<Node>()?.core().log();
+        let voters = &log_of(self.leader?)?.membership().voters;
+        let votes =
+            |host: &HostId| log_of(*host).is_some_and(|log| voters.contains(&log.raft_id()));
+        let are_all_there = self.nodes.len() == world.of_kind(Kind::Node).count();
+        are_all_there.then(|| self.nodes.iter().copied().partition(votes))
+    }
 }
 
 impl Faults {
@@ -248,6 +277,9 @@ fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Op
         }
         Fault::Squeeze => Some(squeeze(world, &scene.design.conditions)),
         Fault::MajorityGone => takeover::strike(world, scene, prng),
+        Fault::Garble => Some(garble(&scene.design.conditions)),
+        Fault::Distant => distance(world, without((*leader)?).collect(), prng),
+        Fault::ManySilent => silence(world, scene),
         Fault::Loss => {
             world.lose_segments(1 + prng.below(LOST_PER_MILLE_MAX));
             at_end(vec![Deed::Deliver])
@@ -286,6 +318,42 @@ pub fn tighten(world: &mut World, conditions: &Conditions) {
     let now = world.now();
     (0..KEYS_MAX).for_each(|key| world.history_mut().may_evict(Key(key), now));
     conditions.is_tight.set(true);
+}
+
+fn distance(world: &mut World, mut among: Vec<HostId>, prng: &mut Prng) -> Option<Rest> {
+    let one = among.pop()?;
+    let other = *among.get(below(prng, among.len()))?;
+    world.slow(one, other, DISTANCE);
+    world.slow(other, one, DISTANCE);
+    let end = vec![Deed::Quicken(one, other), Deed::Quicken(other, one)];
+    Some(Rest::from([
+        (Vec::new(), Duration::from_millis(APART_MS)),
+        (end, SETTLING),
+        (Vec::new(), Duration::ZERO),
+    ]))
+}
+
+fn silence(world: &mut World, scene: &Scene) -> Option<Rest> {
+    let (mut voters, mut silent) = scene.voters_and_others(world)?;
+    let minority = voters.len().saturating_sub(1) / 2;
+    voters.retain(|&host| Some(host) != scene.leader);
+    silent.extend(voters.into_iter().take(minority));
+    if silent.len() <= (scene.nodes.len() / 3).max(1) {
+        return None;
+    }
+    silent.iter().for_each(|&host| world.pause(host, PauseKind::Between));
+    Some(Rest::from([
+        (Vec::new(), SILENCE),
+        (silent.into_iter().map(Deed::Resume).collect(), Duration::ZERO),
+    ]))
+}
+
+fn garble(conditions: &Rc<Conditions>) -> Rest {
+    conditions.is_garbling.set(true);
+    Rest::from([
+        (vec![Deed::Ungarble(Rc::clone(conditions))], SETTLING),
+        (Vec::new(), Duration::ZERO),
+    ])
 }
 
 fn squeeze(world: &mut World, conditions: &Rc<Conditions>) -> Rest {
@@ -357,8 +425,12 @@ fn act(world: &mut World, deed: Deed, takeover: &mut Takeover) {
         Deed::Doom => takeover.doom(world),
         Deed::Force(heir) => takeover.force(world, heir),
         Deed::Replace(host, design) => world.replace_host(host, design.into_factory()),
+        Deed::Quicken(from, to) => world.slow(from, to, Duration::ZERO),
         Deed::Deliver => world.lose_segments(0),
-        Deed::Relieve(conditions) => conditions.is_tight.set(false),
+        Deed::Relieve(conditions) => {
+            conditions.is_tight.set(false);
+        }
+        Deed::Ungarble(conditions) => conditions.is_garbling.set(false),
     }
 }
 

@@ -170,7 +170,12 @@ impl Node {
         let memory = Memory::new(HASH_SEED);
         let content_types = Arc::new(ContentTypes::default());
         let is_founder = matches!(origin, Origin::Found(_));
-        let mut shards = Shards::new(&memory, Arc::clone(&content_types), is_founder);
+        let mut shards = Shards::new(
+            &memory,
+            Arc::clone(&content_types),
+            Rc::clone(&design.conditions),
+            is_founder,
+        );
         shards.journal = (design.ack == AckMode::Relaxed).then(RefCell::default);
         Self {
             participant: Participant::new(Now::default(), identity, &origin, (seeds, 0)),
@@ -225,12 +230,6 @@ impl Node {
     #[must_use]
     pub fn role(&self, slot: Slot) -> Role {
         self.shards.role(slot)
-    }
-
-    /// A copy that failed a check, and which.
-    #[must_use]
-    pub fn voided(&self) -> Option<(Slot, &'static str)> {
-        self.shards.post.borrow().voided.first().copied()
     }
 
     /// Checks what must always hold.

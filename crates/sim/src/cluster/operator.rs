@@ -103,11 +103,14 @@ impl Operator {
         if let Some(away) = self.away.take() {
             return Order::Activate(away);
         }
+        if std::mem::take(&mut self.has_spare) {
+            return Order::Spare(0);
+        }
         let host = self.below(self.nodes);
         match self.prng.below(if self.has_modes { 7 } else { 4 }) {
             4 => {
-                self.has_spare = !self.has_spare;
-                Order::Spare(u8::from(self.has_spare))
+                self.has_spare = true;
+                Order::Spare(1)
             }
             5.. => Order::Confirm(self.below(2)),
             0 => Order::Replicas(2 + self.below(2)),

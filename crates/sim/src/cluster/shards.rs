@@ -3,6 +3,7 @@
 //! What they want told waits in the [`Post`], as at the real edge, until the node has it carried on.
 
 use std::cell::{Ref, RefCell, RefMut};
+use std::rc::Rc;
 use std::sync::Arc;
 
 use ringhold_cluster::map::Map;
@@ -21,6 +22,7 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
+use crate::cluster::conditions::Conditions;
 use crate::cluster::journal::Journal;
 use crate::cluster::memory::Memory;
 use crate::cluster::worker::Worker;
@@ -64,6 +66,7 @@ pub struct Shards {
     pub post: RefCell<Post>,
     content_types: Arc<ContentTypes>,
     hash_seed: HashSeed,
+    conditions: Rc<Conditions>,
     /// Kept where keys are in a relaxed namespace.
     pub journal: Option<RefCell<Journal>>,
     /// Events to be counted.
@@ -77,7 +80,12 @@ pub struct Shards {
 impl Shards {
     /// Empty ones, of a node that founds a cluster or comes into one.
     #[must_use]
-    pub fn new(memory: &Memory, content_types: Arc<ContentTypes>, is_founder: bool) -> Self {
+    pub fn new(
+        memory: &Memory,
+        content_types: Arc<ContentTypes>,
+        conditions: Rc<Conditions>,
+        is_founder: bool,
+    ) -> Self {
         let count = memory.geometry.shards;
         let cell = |idx| ShardCell::new(idx, &memory.geometry, memory.seed, &memory.budget);
         let view = Arc::new(View {
@@ -93,6 +101,7 @@ impl Shards {
             hash_seed: memory.seed,
             covered: Vec::new(),
             evicted: 0,
+            conditions,
             journal: None,
             alone: is_founder.then(|| Arc::clone(&view)),
         };
@@ -117,6 +126,18 @@ impl Shards {
         } else {
             self.send_request(to, frame);
         }
+    }
+
+    /// The replication of a slot's shard; `None`: the node has been alone until now.
+    #[must_use]
+    pub fn replicas(&self, slot: Slot) -> Option<Ref<'_, Replicas>> {
+        Ref::filter_map(self.read(self.shard_of(slot)), ShardCell::replicas).ok()
+    }
+
+    /// Whether its copy of a slot has ever failed a check.
+    #[must_use]
+    pub fn has_voided(&self, slot: Slot) -> bool {
+        self.post.borrow().voided.iter().any(|it| it.0 == slot)
     }
 
     /// What this member is to a slot.
@@ -256,7 +277,10 @@ impl Cells for Shards {
         }
         let Some(outbox) = cell.outbox() else { return };
         let mut post = self.post.borrow_mut();
-        for (to, message) in outbox.messages.drain(..) {
+        for (to, mut message) in outbox.messages.drain(..) {
+            if self.conditions.is_garbling.get() {
+                self.conditions.garble(to, &mut message);
+            }
             post.messages.push(to, &message);
         }
         for event in outbox.events.drain(..) {

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use ringhold_cluster::map::Map;
-use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::Role;
 use ringhold_cluster::slots::SlotSet;
 use ringhold_types::id::Member;
@@ -18,7 +17,6 @@ use crate::cluster::faults::{Deed, Rest, Scene, below};
 use crate::cluster::node::{Design, Node};
 use crate::cluster::{KEYS_MAX, groups, newest_map, nodes, slot_of};
 use crate::history::Key;
-use crate::host::Kind;
 use crate::machine::HostId;
 use crate::world::World;
 
@@ -67,18 +65,12 @@ impl Ambush {
 
 /// Chooses who is lost and who takes over; `None`: not all nodes are there yet.
 pub(super) fn strike(world: &mut World, scene: &Scene, prng: &mut Prng) -> Option<Rest> {
-    if scene.nodes.len() < world.of_kind(Kind::Node).count() {
-        return None;
-    }
-    let log_of = |host: HostId| world.host(host).machine::<Node>()?.core().log();
-    let voters: &[RaftId] = &log_of(scene.leader?)?.membership().voters;
-    let votes = |host: &HostId| log_of(*host).is_some_and(|log| voters.contains(&log.raft_id()));
-    let (mut lost, mut left): (Vec<HostId>, Vec<HostId>) =
-        scene.nodes.iter().copied().partition(votes);
+    let (mut lost, mut left) = scene.voters_and_others(world)?;
+    let majority = lost.len() / 2 + 1;
     if lost.len() < 3 {
         return None;
     }
-    while lost.len() > voters.len() / 2 + 1 && (left.is_empty() || prng.chance(2, 3)) {
+    while lost.len() > majority && (left.is_empty() || prng.chance(2, 3)) {
         left.push(lost.swap_remove(below(prng, lost.len())));
     }
     let pairs = lost.iter().flat_map(|&one| left.iter().map(move |&other| (one, other)));

@@ -3,7 +3,7 @@
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
-use crate::coverage::{Coverage, Minimum, Shares};
+use crate::coverage::{Coverage, Shares, minimum, rare};
 use crate::digest::Digest;
 use crate::faults::{FaultKind, KindSet};
 use crate::history::{Operation, Reply, Value};
@@ -177,9 +177,11 @@ fn coverage_is_the_share_of_seeds() {
     assert_eq!(shares.percent("always"), 100);
     assert_eq!(shares.percent("once"), 25);
     assert_eq!(shares.percent("never"), 0);
-    let minimums = ["always", "once", "never"].map(|event| Minimum { event, percent: 26 });
+    let minimums = ["always", "once", "never"].map(|event| minimum(event, 26));
     let missed: Vec<&str> = shares.missed(&minimums).iter().map(|one| one.event).collect();
     assert_eq!(missed, ["once", "never"]);
+    assert!(shares.missed(&[rare("once", 4), rare("never", 5)]).is_empty());
+    assert_eq!(shares.missed(&[rare("never", 4)]).len(), 1);
 }
 
 #[test]

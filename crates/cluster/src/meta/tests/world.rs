@@ -14,7 +14,7 @@ use crate::map::{ClusterId, Founding, Map, Settings};
 use crate::meta::check::Violation;
 use crate::meta::disk::{self, Expected, Header, Saved};
 use crate::meta::follow::{Since, observe};
-use crate::meta::membership::{Change, RaftId};
+use crate::meta::membership::{Change, Membership, RaftId};
 use crate::meta::message::MetaMessage;
 use crate::meta::output::{Applied, MetaOut, Persist};
 use crate::meta::{APPEND_LEN_MAX, Durability, MetaLog};
@@ -160,7 +160,9 @@ impl World {
     ) -> Option<R> {
         let log = self.hosts.get_mut(&id)?.log.as_mut().filter(|log| !log.is_persisting())?;
         let mut out = MetaOut::default();
+        let before = (log.commit_idx(), log.membership().clone());
         let result = act(log, &mut out);
+        self.check_quorum(id, before.0, &before.1);
         self.take(id, out);
         Some(result)
     }
@@ -194,6 +196,31 @@ impl World {
             self.push(self.now + disk_delay, Event::Written { id, life });
         }
         self.check_leader(id);
+    }
+
+    /// What a leader has just committed is on a majority of its voters, of both sets while they are joint.
+    fn check_quorum(&self, id: RaftId, commit_before: u64, membership: &Membership) {
+        let log = self.log(id);
+        let idx = log.commit_idx();
+        if !log.is_leader() || idx == commit_before || log.membership() != membership {
+            return;
+        }
+        let has_it = |other: &MetaLog| {
+            other.map().idx.0 >= idx
+                || other.last_idx() >= idx && other.term_at(idx) == log.term_at(idx)
+        };
+        let holds = |voter: &&RaftId| match &self.hosts[*voter] {
+            Host { log: Some(other), .. } => has_it(other),
+            Host { file: Some(file), .. } => disk::recover(file, Expected::default())
+                .is_ok_and(|it| has_it(&MetaLog::recover(self.seed, &it))),
+            // Without a disk it may have had it until it crashed.
+            Host { durability, .. } => *durability == Some(Durability::Memory),
+        };
+        for voters in [&membership.voters, &membership.outgoing] {
+            let is_held =
+                voters.is_empty() || 2 * voters.iter().filter(holds).count() > voters.len();
+            assert!(is_held, "what is committed is on a quorum");
+        }
     }
 
     /// Election safety, and leader completeness when a leader is new.
