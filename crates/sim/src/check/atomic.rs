@@ -4,6 +4,9 @@
 //! write's value, or what a *later* operation left. It is *fractured* if that operation cannot be later: it returned before the write was invoked,
 //! or a read has shown it to be the earlier of the two. Writes in doubt are included: they happen whole or not at all.
 //!
+//! One exception: a write that runs out of memory halfway is not rolled back. `MSET` then answers `INDOUBT`, and `EXEC` has errors among its
+//! replies. So from the moment that memory is tight only acknowledged writes are judged.
+//!
 //! Left out: a search for one order of all operations of a slot.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +35,10 @@ pub fn check(history: &History, keys: &[KeyHistory]) -> Result<(), Anomaly> {
                 pairs.iter().any(|pair| pair.0 == key && pair.1 != value)
             };
             for (key, value) in seen().filter(differs) {
+                if write.outcome == Outcome::Unknown && history.evictable_from(key) <= read.returned
+                {
+                    continue;
+                }
                 let may_be_later = match writers.get(&value) {
                     Some(&other) => {
                         ordered.insert((idx, other));
