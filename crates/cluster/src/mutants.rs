@@ -145,11 +145,14 @@ mod switch {
         fails(rule, type_name::<T>(), seeds_max, run);
     }
 
-    /// Says what fails as a line of the table that `.ci/mutants` makes.
+    /// Says what fails as a line of the table that `.ci/mutants` makes. `RINGHOLD_RULES` may name the only rules to try, with commas between.
     #[expect(clippy::print_stdout, reason = "it is for tests, which report")]
-    #[expect(clippy::disallowed_methods, reason = "how long a test takes is real time")]
     fn fails(rule: Rule, name: &str, seeds_max: u64, run: impl Fn(u64)) {
-        let begin = std::time::Instant::now();
+        #[expect(clippy::disallowed_methods, reason = "tests have no flags of their own")]
+        let wanted = std::env::var("RINGHOLD_RULES").unwrap_or_default();
+        if !wanted.is_empty() && !wanted.split(',').any(|name| name == format!("{rule:?}")) {
+            return;
+        }
         take_out(Some(rule));
         let is_failing = |seed: &u64| catch_unwind(AssertUnwindSafe(|| run(*seed))).is_err();
         let seed = (0..seeds_max).find(is_failing);
@@ -157,8 +160,8 @@ mod switch {
         let seed = seed.unwrap_or_else(|| panic!("{name} does not miss {rule:?}"));
         // With the rule in its place it passes, or it has found something else.
         run(seed);
-        let (seeds, seconds) = (seed + 1, begin.elapsed().as_secs_f64());
-        println!("| `{rule:?}` | {seeds} | {seconds:.1} | `{name}` |");
+        let seeds = if seeds_max == 1 { "history".to_owned() } else { (seed + 1).to_string() };
+        println!("| `{rule:?}` | {seeds} | `{name}` |");
     }
 }
 

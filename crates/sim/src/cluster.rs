@@ -51,7 +51,7 @@ use crate::host::Kind;
 use crate::machine::{Birth, HostId, Machine};
 use crate::swarm::{Mix, Mode, Profile};
 use crate::system::{Entry, System};
-use crate::time::{MILLISECOND, Moment, nanos};
+use crate::time::{MILLISECOND, Moment, SECOND, nanos};
 use crate::workload::{GROUP_LEN, Source, Weights};
 use crate::world::World;
 
@@ -132,6 +132,8 @@ enum Form {
     Relaxed,
     /// A majority of the voters is lost.
     Takeover,
+    /// There are three, and one evicts while it is being replaced.
+    Evicting,
 }
 
 /// The cluster.
@@ -151,7 +153,7 @@ pub struct Cluster {
 }
 
 /// The cluster, as it can be run by name.
-pub const ENTRIES: [Entry; 8] = [
+pub const ENTRIES: [Entry; 9] = [
     Entry {
         name: "cluster",
         about: "Ringhold's cluster: nothing may be found",
@@ -200,6 +202,12 @@ pub const ENTRIES: [Entry; 8] = [
         is_right: true,
         make: || Box::new(Cluster { form: Form::Takeover, ..Cluster::default() }),
     },
+    Entry {
+        name: "cluster-evicting",
+        about: "three nodes, of which one evicts while the others do not hear it",
+        is_right: true,
+        make: || Box::new(Cluster { form: Form::Evicting, ..Cluster::default() }),
+    },
 ];
 
 const WEIGHTS: Weights = Weights {
@@ -225,7 +233,7 @@ const PLANS: [(Fault, u64, Range<u64>); 4] = [
     (Fault::Squeeze, 50, 27_000..29_000),
     (Fault::Garble, 25, 0..28_000),
     (Fault::Distant, 25, 0..28_000),
-    (Fault::ManySilent, 6, 0..10_000),
+    (Fault::ManySilent, 10, 0..10_000),
 ];
 /// Nodes from this one on may come late, within this time.
 const LATE_FROM: u32 = 3;
@@ -294,6 +302,11 @@ impl Cluster {
     fn plan(&mut self, prng: &mut Prng) {
         if self.form == Form::Takeover {
             self.planned.push((Moment(prng.below(nanos(LATE_MAX))), Fault::MajorityGone));
+        }
+        if self.form == Form::Evicting {
+            self.conditions.is_heavy.set(true);
+            self.planned
+                .extend((3..36).step_by(6).map(|at| (Moment(at * SECOND), Fault::MuteSqueeze)));
         }
         for (fault, percent, due_ms) in PLANS {
             if self.form == Form::Common && prng.chance(percent, 100) {
@@ -406,19 +419,23 @@ impl System for Cluster {
                     [3, 7]
                 }
                 Form::Pair => [2, 2],
-                Form::Witness | Form::OneLink => [3, 3],
+                Form::Witness | Form::Evicting | Form::OneLink => [3, 3],
             },
             mode: (self.form == Form::Takeover).then_some(Mode::OneAtATime),
             clients: [8, 24],
             // Few keys, so that a slot has several writes within the time that may be lost.
             keys: if self.form == Form::Relaxed { [32, 46] } else { [200, KEYS_MAX] },
             operations_per_second: RATE,
-            kinds: if self.form == Form::OneLink {
-                links
-            } else if self.form == Form::Takeover {
-                kinds().without(KindSet::of(&[FaultKind::Own]))
-            } else {
-                kinds()
+            kinds: match self.form {
+                Form::OneLink => links,
+                Form::Evicting => KindSet::default(),
+                Form::Takeover => kinds().without(KindSet::of(&[FaultKind::Own])),
+                Form::Common
+                | Form::Tight
+                | Form::Pair
+                | Form::Witness
+                | Form::Library
+                | Form::Relaxed => kinds(),
             },
             duration: Duration::from_secs(36),
             heal_max: Duration::from_secs(30),
@@ -465,6 +482,9 @@ impl System for Cluster {
                 Box::new(Operator::new(birth.seed, nodes, has_modes))
             };
             world.add_host(Kind::Client, Box::new(factory));
+        }
+        if self.form == Form::Evicting {
+            faults::allow_eviction(world);
         }
         if self.form == Form::Tight {
             faults::tighten(world, &self.conditions);
@@ -555,7 +575,7 @@ impl System for Cluster {
             Form::Relaxed => MINIMUMS_RELAXED,
             Form::Takeover => MINIMUMS_TAKEOVER,
             Form::Tight => &MINIMUMS_TIGHT,
-            Form::Pair | Form::Witness | Form::OneLink => &[],
+            Form::Pair | Form::Witness | Form::Evicting | Form::OneLink => &[],
         }
     }
 }

@@ -226,9 +226,9 @@ impl History {
         self.recalled.values()
     }
 
-    /// From `from` on the key may vanish at any moment (its space evicts); once gone, only a write brings it back.
+    /// From `from` on the key may vanish at any moment (its space evicts); once gone, only a write brings it back. The first call counts.
     pub fn may_evict(&mut self, key: Key, from: Moment) {
-        self.evictable.insert(key, from);
+        self.evictable.entry(key).or_insert(from);
     }
 
     /// The data of a key was given up, and `generation` of it began empty.

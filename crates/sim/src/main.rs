@@ -71,9 +71,6 @@ struct Args {
     /// `--cfg ringhold_mutants`
     #[arg(long, value_name = "RULES", value_delimiter = ',')]
     mutants: Vec<String>,
-    /// Real seconds that one of them may take
-    #[arg(long, default_value_t = 60)]
-    mutant_seconds: u64,
     /// Kinds of faults to leave out, with commas between
     #[arg(long, value_parser = kinds)]
     without: Option<KindSet>,
@@ -233,14 +230,18 @@ fn run_mutants(args: &Args) -> anyhow::Result<bool> {
             continue;
         }
         let seeds = args.seeds.0..args.seeds.1;
-        match miss((&entry, &overrides), rule, seeds, args.mutant_seconds) {
+        match miss((&entry, &overrides), rule, seeds) {
             Some(missed) => println!(
-                "| `{name}` | {} | {:.1} | `--system {}`: {} |",
-                missed.seeds, missed.seconds, entry.name, missed.kind
+                "| `{name}` | {} | `--system {}{}`: {} |\n{}",
+                missed.seeds,
+                entry.name,
+                flags(&overrides),
+                missed.anomaly.kind,
+                missed.anomaly.text
             ),
             None => {
                 are_all_missed = false;
-                println!("| `{name}` | | | |");
+                println!("| `{name}` | | |");
             }
         }
     }

@@ -77,6 +77,26 @@ fn wishes_that_come_late_or_twice_take_no_last_copy_away() {
     (0..30).for_each(lag);
 }
 
+fn reorder(seed: u64) {
+    let mut world = World::new(seed, Profile::Reorder);
+    world.run(10_000);
+    world.heal(10_000);
+}
+
+/// The build with mutants gives it as many seeds as a mutant has.
+#[test]
+fn the_order_of_a_slots_messages_is_not_needed_for_safety() {
+    (0..if cfg!(ringhold_mutants) { 1000 } else { 16 }).for_each(reorder);
+}
+
+#[cfg(ringhold_mutants)]
+#[test]
+fn each_rule_is_missed_when_wishes_are_late() {
+    use crate::mutants::{Rule, fails_within};
+
+    fails_within(1000, Rule::ByAlive, lag);
+}
+
 /// Each of them is missed by one of many runs; [`histories`] has the others, and these as well.
 #[cfg(ringhold_mutants)]
 #[test]

@@ -298,7 +298,7 @@ impl Client {
             near.tick(now, &mut self.conn_next, out);
         }
         let Some(current) = &mut self.current else {
-            if now >= self.next_at && (!self.is_probe || self.conditions.is_far_behind()) {
+            if now >= self.next_at && (!self.is_probe || self.conditions.needs_probes()) {
                 self.begin(now, out);
             }
             return;
@@ -318,7 +318,8 @@ impl Client {
             self.next_at = now.after(PROBE_PERIOD);
             out.push(Output::WakeAt(self.next_at));
         }
-        self.source.set_long(LONG_PER_MILLE[usize::from(self.conditions.is_tight.get())]);
+        let are_long = self.conditions.is_tight.get() || self.conditions.is_heavy.get();
+        self.source.set_long(LONG_PER_MILLE[usize::from(are_long)]);
         let (mut operation, version) = self.source.next_operation();
         if let (Some(near), Operation::Get(key)) = (&mut self.near, &mut operation) {
             *key = near.favourite(*key);

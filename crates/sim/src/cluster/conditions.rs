@@ -26,6 +26,8 @@ pub struct Conditions {
     deficit: Cell<u64>,
     /// Whether nodes have little memory, and clients write long values.
     pub is_tight: Cell<bool>,
+    /// Whether clients write long values and probes read, all the time.
+    pub is_heavy: Cell<bool>,
     /// Whether messages about slots are falsified, so that a check of their receiver fails.
     pub is_garbling: Cell<bool>,
     /// To whom one was, of each slot: that copy may become void.
@@ -67,7 +69,7 @@ impl Conditions {
 
     /// Whether probes are to help them.
     #[must_use]
-    pub fn is_far_behind(&self) -> bool {
-        self.deficit.get() > DEFICIT_MAX
+    pub fn needs_probes(&self) -> bool {
+        self.deficit.get() > DEFICIT_MAX || self.is_heavy.get()
     }
 }

@@ -66,6 +66,8 @@ pub enum Fault {
     Accuser,
     /// All nodes have less memory than what is written: they evict, and backups are full.
     Squeeze,
+    /// The same, at the moment from which one node is not heard: what it evicts then its successors still have.
+    MuteSqueeze,
     /// Messages about slots are falsified: copies fail a check, and resign.
     Garble,
     /// The link between two nodes is so slow that each suspects the other: their accusations tie.
@@ -105,6 +107,7 @@ impl Fault {
             Self::Apart => "own.apart",
             Self::Accuser => "own.accuser-then-dead",
             Self::Squeeze => "own.squeeze",
+            Self::MuteSqueeze => "own.mute-squeeze",
             Self::Garble => "own.garble",
             Self::Distant => "own.distant",
             Self::ManySilent => "own.many-silent",
@@ -180,7 +183,9 @@ impl Scene {
         let votes =
             |host: &HostId| log_of(*host).is_some_and(|log| voters.contains(&log.raft_id()));
         let are_all_there = self.nodes.len() == world.of_kind(Kind::Node).count();
-        are_all_there.then(|| self.nodes.iter().copied().partition(votes))
+        let mut others = self.nodes.clone();
+        let voting = others.extract_if(.., |host| votes(host)).collect();
+        are_all_there.then_some((voting, others))
     }
 }
 
@@ -280,6 +285,7 @@ fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Op
         Fault::Garble => Some(garble(&scene.design.conditions)),
         Fault::Distant => distance(world, without((*leader)?).collect(), prng),
         Fault::ManySilent => silence(world, scene),
+        Fault::MuteSqueeze => Some(mute_squeeze(world, scene, victim)),
         Fault::Loss => {
             world.lose_segments(1 + prng.below(LOST_PER_MILLE_MAX));
             at_end(vec![Deed::Deliver])
@@ -287,11 +293,7 @@ fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Op
         Fault::LongGone => {
             let is_another_gone = !scene.is_one_at_a_time && prng.chance(1, 2);
             let other = without(victim).next().filter(|_| is_another_gone);
-            let gone: Vec<HostId> = std::iter::once(victim).chain(other).collect();
-            gone.iter().for_each(|&host| world.vanish(host));
-            let length = Duration::from_millis(GONE_MS[0] + prng.below(GONE_MS[1] - GONE_MS[0]));
-            let returns = gone.into_iter().map(Deed::Start).collect();
-            Some(Rest::from([(Vec::new(), length), (returns, Duration::ZERO)]))
+            Some(vanish_for_long(world, std::iter::once(victim).chain(other).collect(), prng))
         }
         Fault::TwoAtOnce | Fault::Accuser if scene.is_one_at_a_time => None,
         Fault::TwoAtOnce => {
@@ -313,11 +315,23 @@ fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Op
     }
 }
 
-/// Makes memory tight. Any key may be evicted from now on.
-pub fn tighten(world: &mut World, conditions: &Conditions) {
+/// Any key may be evicted from now on.
+pub fn allow_eviction(world: &mut World) {
     let now = world.now();
     (0..KEYS_MAX).for_each(|key| world.history_mut().may_evict(Key(key), now));
+}
+
+/// Makes memory tight.
+pub fn tighten(world: &mut World, conditions: &Conditions) {
+    allow_eviction(world);
     conditions.is_tight.set(true);
+}
+
+fn vanish_for_long(world: &mut World, gone: Vec<HostId>, prng: &mut Prng) -> Rest {
+    gone.iter().for_each(|&host| world.vanish(host));
+    let length = Duration::from_millis(GONE_MS[0] + prng.below(GONE_MS[1] - GONE_MS[0]));
+    let returns = gone.into_iter().map(Deed::Start).collect();
+    Rest::from([(Vec::new(), length), (returns, Duration::ZERO)])
 }
 
 fn distance(world: &mut World, mut among: Vec<HostId>, prng: &mut Prng) -> Option<Rest> {
@@ -354,6 +368,15 @@ fn garble(conditions: &Rc<Conditions>) -> Rest {
         (vec![Deed::Ungarble(Rc::clone(conditions))], SETTLING),
         (Vec::new(), Duration::ZERO),
     ])
+}
+
+fn mute_squeeze(world: &mut World, scene: &Scene, victim: HostId) -> Rest {
+    let mut rest = squeeze(world, &scene.design.conditions);
+    for &other in scene.nodes.iter().filter(|&&other| other != victim) {
+        world.cut(victim, other);
+        rest[1].0.push(Deed::Mend(victim, other));
+    }
+    rest
 }
 
 fn squeeze(world: &mut World, conditions: &Rc<Conditions>) -> Rest {

@@ -64,7 +64,7 @@ impl Ambush {
 }
 
 /// Chooses who is lost and who takes over; `None`: not all nodes are there yet.
-pub(super) fn strike(world: &mut World, scene: &Scene, prng: &mut Prng) -> Option<Rest> {
+pub(super) fn strike(world: &World, scene: &Scene, prng: &mut Prng) -> Option<Rest> {
     let (mut lost, mut left) = scene.voters_and_others(world)?;
     let majority = lost.len() / 2 + 1;
     if lost.len() < 3 {
@@ -80,7 +80,7 @@ pub(super) fn strike(world: &mut World, scene: &Scene, prng: &mut Prng) -> Optio
         1 => cuts.iter().map(|&(from, to)| Deed::Cut(from, to)).collect(),
         _ => {
             let restarted = *lost.iter().find(|&&host| Some(host) != scene.leader)?;
-            let ambush = Ambush { leader: scene.leader?, left: left.clone(), cuts: cuts.clone() };
+            let ambush = Ambush { leader: scene.leader?, left: left.clone(), cuts };
             vec![Deed::Kill(restarted), Deed::Start(restarted), Deed::Ambush(ambush)]
         }
     };

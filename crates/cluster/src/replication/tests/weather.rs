@@ -14,6 +14,8 @@ pub(super) enum Profile {
     Outage,
     /// One at a time, one soon after the other, and what members ask of the metadata may be late, or come twice.
     Lag,
+    /// A storm in which the messages about a slot overtake each other, as if each had a stream of its own.
+    Reorder,
 }
 
 impl Profile {
@@ -27,6 +29,8 @@ impl Profile {
 pub(super) struct Weather {
     /// A message is late, by up to so many ms; what is behind it on its connection waits.
     pub(super) late: (u64, u64),
+    /// So is a message about a slot, and what is behind it does not wait; 0: never.
+    pub(super) overtaken: (u64, u64),
     /// So is a new map.
     pub(super) map_late: (u64, u64),
     /// So is what a member asks of the metadata.
@@ -52,6 +56,7 @@ pub(super) struct Weather {
 impl Weather {
     pub(super) const CALM: Self = Self {
         late: (50, 40),
+        overtaken: (0, 0),
         map_late: (10, 200),
         command_late: (20, 300),
         command_twice: 50,
@@ -78,7 +83,7 @@ impl Weather {
                     ..Self::CALM
                 };
             }
-            Profile::Storm | Profile::Outage => {}
+            Profile::Storm | Profile::Reorder | Profile::Outage => {}
         }
         Self {
             late: (any([3, 10, 50, 200]), any([5, 40, 300, 2000])),
@@ -91,6 +96,11 @@ impl Weather {
             transfer_len: isize::try_from(any([16, 16, 16, 64])).expect("few"),
             faults: (any([20, 50, 100, 200]), any([50, 200, 600, 2000])),
             rest_ms: 0,
+            overtaken: if profile == Profile::Reorder {
+                (any([2, 5, 20, 100]), any([2, 20, 200, 2000]))
+            } else {
+                (0, 0)
+            },
             evictions: if profile == Profile::Outage { any([2, 10, 50, 200]) } else { 0 },
         }
     }

@@ -5,6 +5,8 @@
 //! meanwhile arrives if it gets well before its death, as over connections that outlast a fault. Copies are made by a word here:
 //! there is no data.
 
+mod shards;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_cluster::control::Control;
@@ -55,6 +57,8 @@ struct World {
     copied_in: u64,
     /// Processes that were declared dead and heard of it.
     superseded: usize,
+    /// Views and wishes for the shards of each host, where [`shards`] has any.
+    for_shards: Option<Vec<(usize, Output)>>,
     /// Connections keep their order.
     arrives: BTreeMap<(usize, usize), Instant>,
 }
@@ -62,7 +66,20 @@ struct World {
 impl World {
     /// A cluster of so many nodes, in which every slot has its two copies.
     fn new(seed: u64, nodes: usize) -> Self {
+        let mut world = Self::start(seed, nodes, None);
+        for _ in 0..200 {
+            world.run(50);
+            if world.is_whole() {
+                return world;
+            }
+        }
+        panic!("the cluster never becomes whole: {:?}", world.map());
+    }
+
+    /// The same nodes, which have just started.
+    fn start(seed: u64, nodes: usize, for_shards: Option<Vec<(usize, Output)>>) -> Self {
         let mut world = Self {
+            for_shards,
             now: Instant(1000 * MS),
             number: 0,
             events: BTreeMap::new(),
@@ -92,13 +109,7 @@ impl World {
             out.into_iter().for_each(|output| world.carry_out(host, output));
             world.after(0, host, Event::Tick);
         }
-        for _ in 0..200 {
-            world.run(50);
-            if world.is_whole() {
-                return world;
-            }
-        }
-        panic!("the cluster never becomes whole: {:?}", world.map());
+        world
     }
 
     /// The newest map that a living node has.
@@ -146,7 +157,9 @@ impl World {
             Event::Tick => {
                 self.after(10 * MS, host, Event::Tick);
                 self.step(host, Input::Tick { is_short: false });
-                self.make_copies(host);
+                if self.for_shards.is_none() {
+                    self.make_copies(host);
+                }
             }
             Event::Input(input) => self.step(host, input),
             Event::Control(from, ..) if self.cut.contains(&(from, host)) => {
@@ -191,6 +204,11 @@ impl World {
     }
 
     fn carry_out(&mut self, host: usize, output: Output) {
+        if let (Some(kept), Output::Publish { .. } | Output::Wish { .. }) =
+            (&mut self.for_shards, &output)
+        {
+            return kept.push((host, output));
+        }
         match output {
             Output::Send { to, control } => self.send(host, to, control),
             Output::Publish { view } => {
@@ -289,6 +307,14 @@ impl World {
             let takes = self.prng.below(1000 * MS);
             self.after(takes, to, event);
         }
+    }
+
+    /// Ends a host or its process, and sees that the others go on.
+    fn loses(&mut self, victim: usize) {
+        let dead = self.hosts[victim].core.me().expect("it is a member");
+        let is_seen = self.prng.chance(1, 2);
+        self.kill(victim, is_seen);
+        self.goes_on_without(dead);
     }
 
     /// Sees that each slot has outlived a member, and is served by another.
@@ -490,6 +516,36 @@ fn the_leader_dies_when_it_is_noticed(seed: u64) {
     world.goes_on_without(dead);
 }
 
+/// One seed: of two nodes the one that does not decide hears nothing any more, and dies.
+fn one_of_two_is_deaf_and_dies(seed: u64) {
+    let mut world = World::new(seed, 2);
+    let well_for = 500 + world.prng.below(500);
+    world.run(well_for);
+    world.cut.insert((0, 1));
+    let deaf_for = world.prng.below(2500);
+    world.run(deaf_for);
+    world.loses(1);
+}
+
+/// One seed: the leader ceases to hear two others, the second before it suspects the first, and dies. Copies are long in coming.
+fn the_leader_falls_sick_link_by_link(seed: u64) {
+    let nodes = 4 + usize::try_from(seed % 3).expect("few");
+    let mut world = World::new(seed, nodes);
+    world.run(1000);
+    world.copied_in = 400;
+    let leader = world.leader().expect("it is whole");
+    let me = world.hosts[leader].core.me().expect("it is a member");
+    let mut peers: Vec<usize> =
+        sharing::peers(world.map(), me).into_iter().filter_map(|it| world.host_of(it)).collect();
+    for ms_max in [400, 1500] {
+        let lost = peers.swap_remove(world.below(peers.len()));
+        world.cut.insert((lost, leader));
+        let ms = world.prng.below(ms_max);
+        world.run(ms);
+    }
+    world.loses(leader);
+}
+
 /// One seed: who falls sick, how, for how long, and how it dies.
 fn falls_sick_and_dies(seed: u64) {
     let nodes = 3 + usize::try_from(seed % 3).expect("few");
@@ -515,6 +571,8 @@ fn falls_sick_and_dies(seed: u64) {
 fn a_sick_node_that_dies_takes_no_slot_with_it() {
     (0..30).for_each(falls_sick_and_dies);
     (0..30).for_each(falls_sick_again_and_dies);
+    (0..30).for_each(one_of_two_is_deaf_and_dies);
+    (0..30).for_each(the_leader_falls_sick_link_by_link);
     (0..30).for_each(the_leader_dies_when_it_is_noticed);
 }
 
@@ -540,6 +598,8 @@ fn each_rule_is_missed_when_a_node_falls_sick_and_dies() {
     }
     fails_within(1000, Rule::ElectionHold, the_leader_dies_when_it_is_noticed);
     fails_within(1000, Rule::AccusationLapse, falls_sick_again_and_dies);
+    fails_within(1000, Rule::RightToAccuse, one_of_two_is_deaf_and_dies);
+    fails_within(1000, Rule::LeaderHold, the_leader_falls_sick_link_by_link);
     fails_within(1000, Rule::Abdication, stays_sick);
     fails_within(1000, Rule::LateLeader, the_leader_stands_still);
     fails_within(1000, Rule::ClocksAfresh, somebody_comes_back);

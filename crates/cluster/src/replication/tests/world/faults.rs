@@ -1,0 +1,146 @@
+//! What goes wrong in a world, and how it ends.
+
+use ringhold_types::id::{Member, NodeId};
+use ringhold_types::prng::Prng;
+
+use super::{MS, Profile, What, World, announced, slots};
+use crate::command::Command;
+
+impl World {
+    pub(super) fn end_faults(&mut self) {
+        self.cut.clear();
+        if !self.unheard.is_empty() {
+            self.unheard.clear();
+            self.tell_all();
+        }
+        for node in self.nodes.values_mut() {
+            node.is_paused = false;
+        }
+        std::mem::take(&mut self.dead).into_iter().for_each(|node| self.restart(node));
+        let members: Vec<Member> = self.nodes.keys().copied().collect();
+        for &a in &members {
+            for &b in &members {
+                if a != b {
+                    self.reset(a, b);
+                }
+            }
+        }
+        self.healed_at = self.now;
+    }
+
+    /// Everything on its way between two nodes is lost, and they connect again.
+    fn reset(&mut self, a: Member, b: Member) {
+        *self.connection.entry((a.node, b.node)).or_default() += 1;
+        // The shards hear of it a little later, and may have sent something on the new one.
+        let delay = self.prng.below(self.weather.reconnect_ms * MS);
+        self.at(delay, What::Reconnected(a, b));
+    }
+
+    pub(super) fn restart(&mut self, node: NodeId) {
+        let record = self.map.node(node).expect("it was there");
+        let (name, after) = (record.name.clone(), record.incarnation);
+        let announced = announced(u128::from(self.number) << 8 | u128::from(node.0));
+        let command = Command::Register { name, after, announced };
+        self.commit(&command);
+        if self.prng.chance(1, self.weather.command_twice) {
+            let delay = self.delay(5, self.weather.command_late);
+            self.at(delay, What::Propose(command));
+        }
+        let member = self.map.node(node).expect("it is there").member(node);
+        self.start(member);
+    }
+
+    /// Ends a process, and has its clients go on; whether there was one.
+    pub(super) fn end_process(&mut self, member: Member) -> bool {
+        let node = self.nodes.remove(&member);
+        for asked in node.iter().flat_map(|node| node.tickets.values()) {
+            self.at(MS, What::Client(asked.client));
+        }
+        node.is_some()
+    }
+
+    pub(super) fn place(&mut self, bound: u64) -> usize {
+        usize::try_from(self.prng.below(bound)).expect("few")
+    }
+
+    fn kill(&mut self, member: Member) {
+        if self.profile == Profile::Lag && self.prng.chance(1, 2) {
+            // Its connections to the others end first, and it accuses them with its last tick.
+            let heartbeats = &mut self.nodes.get_mut(&member).expect("it is there").heartbeats;
+            self.map.members().for_each(|other| heartbeats.refused(other));
+            self.on_tick(member);
+        }
+        if !self.end_process(member) {
+            return;
+        }
+        self.dead.insert(member.node);
+        self.heard_at.insert(member.node, self.now);
+        let is_seen = self.prng.chance(2, 3);
+        for other in self.nodes.values_mut().filter(|_| is_seen) {
+            other.heartbeats.refused(member);
+        }
+    }
+
+    fn is_whole(&self) -> bool {
+        slots().all(|slot| {
+            let config = self.map.slot(slot);
+            config.isr.len() >= usize::from(self.map.settings.replicas).min(self.nodes.len())
+                && config.filling.is_empty()
+                && config.isr.iter().all(|member| self.nodes.contains_key(member))
+        })
+    }
+
+    pub(super) fn on_fault(&mut self) {
+        if self.is_healing {
+            return;
+        }
+        let (least, more) = self.weather.faults;
+        let delay = (least + self.prng.below(more)) * MS;
+        self.at(delay, What::Fault);
+        let is_quiet = self.cut.is_empty()
+            && self.unheard.is_empty()
+            && self.dead.is_empty()
+            && self.nodes.values().all(|node| !node.is_paused);
+        if !self.profile.may_overlap() && !is_quiet {
+            if self.prng.chance(1, 3) {
+                self.end_faults();
+            }
+            return;
+        }
+        let has_rested = self.now - self.healed_at > self.weather.rest_ms * MS;
+        if !(self.profile.may_overlap() || has_rested && self.is_whole()) {
+            return;
+        }
+        let members: Vec<Member> = self.nodes.keys().copied().collect();
+        if members.len() < 2 {
+            return self.end_faults();
+        }
+        let any = |prng: &mut Prng| {
+            members[usize::try_from(prng.below(members.len() as u64)).expect("few")]
+        };
+        let (a, b) = (any(&mut self.prng), any(&mut self.prng));
+        let has_outages = self.profile == Profile::Outage;
+        match self.prng.below(if has_outages { 7 } else { 6 }) {
+            0 | 1 => self.kill(a),
+            5 if has_outages => drop(self.unheard.insert(a.node)),
+            2 => {
+                self.nodes.get_mut(&a).expect("it is there").is_paused = true;
+            }
+            3 if a != b => {
+                self.cut.insert((a.node, b.node));
+                if self.prng.chance(1, 2) {
+                    self.cut.insert((b.node, a.node));
+                }
+                if self.prng.chance(1, 4) {
+                    // As by a firewall that answers in the other's place.
+                    self.nodes.get_mut(&b).expect("it is there").heartbeats.refused(a);
+                }
+            }
+            4 if a != b => {
+                self.reset(a, b);
+                self.reset(b, a);
+            }
+            _ => self.end_faults(),
+        }
+    }
+}
