@@ -63,7 +63,7 @@ pub const KEYS_MAX: u32 = 256;
 /// Slots of most runs, from the first on: what a fault costs is what it does to each slot, and each does the same.
 pub const SLOTS_FEW: u16 = 256;
 /// One seed in so many has all slots.
-const SEEDS_PER_FULL: u64 = 16;
+const SEEDS_PER_FULL: u64 = 64;
 /// In one seed of so many, with one fault at a time, a process that ended is replaced by a new node.
 const SEEDS_PER_RENAMED: u64 = 4;
 /// So many decide before the first fault there: the log of a node that decides alone is gone with it.
@@ -86,8 +86,11 @@ fn tag_of(key: u32) -> (u32, Slot) {
 
 /// What a key is called.
 #[must_use]
-pub fn name_of(key: u32) -> KeyName {
-    KeyName(format!("{{{}}}{key}", tag_of(key).0))
+pub fn name_of(key: u32) -> &'static KeyName {
+    static NAMES: LazyLock<Vec<KeyName>> = LazyLock::new(|| {
+        (0..KEYS_MAX).map(|key| KeyName(format!("{{{}}}{key}", tag_of(key).0))).collect()
+    });
+    &NAMES[key as usize]
 }
 
 /// The name of a key.

@@ -45,7 +45,8 @@ impl Scale {
     #[must_use]
     pub fn of(world: &World, mix: &Mix) -> Self {
         let records = world.history().records();
-        let keys: BTreeSet<Key> = records.iter().flat_map(|it| it.operation.keys()).collect();
+        let mut keys = BTreeSet::<Key>::new();
+        keys.extend(records.iter().flat_map(|it| it.operation.keys()));
         let groups: BTreeSet<u32> = keys.iter().map(|key| key.0 / GROUP_LEN).collect();
         Self {
             nodes: world.of_kind(Kind::Node).count(),

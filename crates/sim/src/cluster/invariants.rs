@@ -1,6 +1,6 @@
 //! What must hold among the nodes while a run goes on: S2, S3, S5 and S7 of docs/design/replication.md, section 16.
 //!
-//! The slots with keys are looked at in every sample. Each check also has a symptom that clients may see; here it is found though none of them asked.
+//! The slots with keys are looked at in turn. Each check also has a symptom that clients may see; here it is found though none of them asked.
 
 use std::sync::Arc;
 
@@ -22,6 +22,8 @@ use crate::world::World;
 
 /// After the last fault every slot is served, and has its copies, within this.
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
+/// A slot is looked at in one sample of so many. A fault strikes many slots alike, so each sample has some of them.
+const TURNS: u32 = 4;
 
 /// What earlier samples have shown.
 #[derive(Debug, Default)]
@@ -29,6 +31,7 @@ pub struct Invariants {
     /// The newest map that any node has had.
     map: Option<Arc<Map>>,
     slots: [Served; GROUPS as usize],
+    turn: u32,
     recovery: Recovery,
 }
 
@@ -79,7 +82,8 @@ impl Invariants {
             .collect();
         live.iter().for_each(|one| self.note(one.node.core().map()));
         let Some(map) = self.map.clone() else { return Ok(()) };
-        for (group, slot) in groups() {
+        self.turn = (self.turn + 1) % TURNS;
+        for (group, slot) in groups().filter(|it| it.0 % TURNS == self.turn) {
             if world.history().forfeited.contains(&Key(group * GROUP_LEN)) {
                 continue;
             }

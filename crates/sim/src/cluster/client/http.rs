@@ -54,11 +54,25 @@ pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: 
 /// When it is none that the operation can have.
 pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) -> Option<Answer> {
     let text = core::str::from_utf8(stream).expect("answers of a run are text");
-    let (head, rest) = text.split_once("\r\n\r\n")?;
-    let status = head.lines().next().and_then(|line| line.split(' ').nth(1)).unwrap_or_default();
+    let (first, mut rest) = text.split_once('\n')?;
+    let status = first.split(' ').nth(1).unwrap_or_default();
+    let mut fields = Vec::with_capacity(16);
+    loop {
+        let line;
+        (line, rest) = rest.split_once('\n')?;
+        if line == "\r" {
+            break;
+        }
+        fields.push(line);
+    }
     let field = |name: &str| {
-        let mut fields = head.lines().skip(1).filter_map(|line| line.split_once(':'));
-        fields.find(|field| field.0.eq_ignore_ascii_case(name)).map(|field| field.1.trim_start())
+        fields.iter().find_map(|line| {
+            let (start, value) = line.split_at_checked(name.len())?;
+            value
+                .strip_prefix(':')
+                .filter(|_| start.eq_ignore_ascii_case(name))
+                .map(str::trim_ascii)
+        })
     };
     let len: usize = field("content-length").and_then(|len| len.parse().ok()).unwrap_or(0);
     let body = rest.get(..len)?;

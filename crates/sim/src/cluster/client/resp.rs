@@ -7,56 +7,53 @@ use std::io::Write;
 
 use super::{Answer, Form, done, number_of, text_of};
 use crate::cluster::name_of;
-use crate::history::{Operation, Value};
+use crate::history::{Key, Operation, Value};
 use crate::machine::HostId;
 
 /// Appends what asks for an operation.
 pub(super) fn request(operation: &Operation, form: Form, out: &mut Vec<u8>) {
-    let name = |key: u32| name_of(key).as_bytes().to_vec();
-    let set =
-        |key: u32, value: Value| vec![b"SET".to_vec(), name(key), text_of(value).into_bytes()];
-    let mut say = |words: Vec<Vec<u8>>| {
+    let name = |key: &Key| name_of(key.0).as_bytes();
+    let mut say = |words: &[&[u8]]| {
         write!(out, "*{}\r\n", words.len()).expect("writing to memory");
         for word in words {
             write!(out, "${}\r\n", word.len()).expect("writing to memory");
-            out.extend_from_slice(&word);
+            out.extend_from_slice(word);
             out.extend_from_slice(b"\r\n");
         }
     };
     match (operation, form) {
         (Operation::Cas { key, .. }, Form::Watch) => {
-            say(vec![b"WATCH".to_vec(), name(key.0)]);
-            say(vec![b"GET".to_vec(), name(key.0)]);
+            say(&[b"WATCH", name(key)]);
+            say(&[b"GET", name(key)]);
         }
         (Operation::Cas { key, value, .. }, _) => {
-            say(vec![b"MULTI".to_vec()]);
-            say(set(key.0, *value));
-            say(vec![b"EXEC".to_vec()]);
+            say(&[b"MULTI"]);
+            say(&[b"SET", name(key), text_of(*value).as_bytes()]);
+            say(&[b"EXEC"]);
         }
         (Operation::SetMany(pairs), Form::Transaction) => {
-            say(vec![b"MULTI".to_vec()]);
-            pairs.iter().for_each(|(key, value)| say(set(key.0, *value)));
-            say(vec![b"EXEC".to_vec()]);
+            say(&[b"MULTI"]);
+            for (key, value) in pairs {
+                say(&[b"SET", name(key), text_of(*value).as_bytes()]);
+            }
+            say(&[b"EXEC"]);
         }
         (Operation::SetMany(pairs), _) => {
-            let pairs =
-                pairs.iter().flat_map(|(key, value)| [name(key.0), text_of(*value).into_bytes()]);
-            say(std::iter::once(b"MSET".to_vec()).chain(pairs).collect());
+            let texts: Vec<String> = pairs.iter().map(|pair| text_of(pair.1)).collect();
+            let words =
+                pairs.iter().zip(&texts).flat_map(|(pair, text)| [name(&pair.0), text.as_bytes()]);
+            say(&std::iter::once(&b"MSET"[..]).chain(words).collect::<Vec<_>>());
         }
         (Operation::GetMany(keys), _) => {
-            say(std::iter::once(b"MGET".to_vec())
-                .chain(keys.iter().map(|key| name(key.0)))
-                .collect());
+            say(&std::iter::once(&b"MGET"[..]).chain(keys.iter().map(name)).collect::<Vec<_>>());
         }
-        (Operation::Get(key), _) => say(vec![b"GET".to_vec(), name(key.0)]),
-        (Operation::Delete(key), _) => say(vec![b"DEL".to_vec(), name(key.0)]),
-        (Operation::Incr(key), _) => say(vec![b"INCR".to_vec(), name(key.0)]),
-        (Operation::Set(key, value), _) => say(set(key.0, *value)),
+        (Operation::Get(key), _) => say(&[b"GET", name(key)]),
+        (Operation::Delete(key), _) => say(&[b"DEL", name(key)]),
+        (Operation::Incr(key), _) => say(&[b"INCR", name(key)]),
+        (Operation::Set(key, value), _) => say(&[b"SET", name(key), text_of(*value).as_bytes()]),
         (Operation::SetFor(key, value, ttl), _) => {
-            let ttl_ms = ttl.as_millis().to_string().into_bytes();
-            let mut words = set(key.0, *value);
-            words.extend([b"PX".to_vec(), ttl_ms]);
-            say(words);
+            let ttl_ms = ttl.as_millis().to_string();
+            say(&[b"SET", name(key), text_of(*value).as_bytes(), b"PX", ttl_ms.as_bytes()]);
         }
     }
 }
