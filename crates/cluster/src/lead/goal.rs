@@ -88,8 +88,11 @@ impl Progress {
         if map.idx != self.idx || !is_led {
             (self.idx, self.quiet_since) = (map.idx, now);
         }
-        // Half way to its goal a slot might be wanted elsewhere.
-        let is_moving = map.configs().any(|(config, _)| !config.filling.is_empty());
+        // Half way to its goal a slot might be wanted elsewhere. It is on its way until the copy that it leaves is removed.
+        let replicas = usize::from(map.settings.replicas);
+        let is_moving = map
+            .configs()
+            .any(|(config, _)| !config.filling.is_empty() || config.isr.len() > replicas);
         if self.goal_idx != map.idx && !is_moving && now.since(self.goal_at) >= GOAL_AGE_MAX {
             (self.goal, self.goal_idx, self.goal_at) = (Goal::of(map), map.idx, now);
         }

@@ -245,6 +245,23 @@ fn who_waits_for_slots_is_told_of_the_last_one_and_not_before() {
 }
 
 #[test]
+fn a_long_move_is_over_with_its_last_slot() {
+    let mut led = Led::with_slots(4, 256);
+    let all = [FOUNDER, member(2), member(3), member(4)];
+    let fourth = |state| Command::SetNode { node: NodeId(4), state, weight: Weight::ONE };
+    led.apply(fourth(NodeState::Draining));
+    led.settle(&all);
+    led.apply(fourth(NodeState::Active));
+    let mut progress = Progress::of(led.now, &led.map);
+    let out = led.pass(Duration::from_secs(2), &all);
+    led.obey(out);
+    // The new copies are complete, and those that they replace are still there.
+    assert!(progress.left(led.now, &led.map, true) > 0);
+    led.settle(&all);
+    assert_eq!(progress.left(led.now, &led.map, true), 0);
+}
+
+#[test]
 fn an_operation_is_not_over_before_the_leader_has_begun() {
     let mut led = Led::of(3);
     let all = [FOUNDER, member(2), member(3)];
