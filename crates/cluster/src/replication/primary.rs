@@ -46,9 +46,12 @@ impl Replicas {
         let me = self.view.me;
         let is_in_sync = config.isr.contains(&me);
         if self.replica(slot).is_void {
-            let is_over = !is_in_sync || config.generation != self.replica(slot).generation;
-            self.promise(slot, config.epoch);
-            if !is_over {
+            let is_reset = config.generation != self.replica(slot).generation;
+            // Who has promised an epoch does not become its primary. A void copy may only where the slot begins anew with it.
+            if !(is_in_sync && is_reset) {
+                self.promise(slot, config.epoch);
+            }
+            if is_in_sync && !is_reset {
                 self.wake(slot);
                 return;
             }

@@ -1,4 +1,4 @@
-//! Backups that are slow, and backups without room: one side is the shipped one, the other is played by the test.
+//! Backups that are slow, without room, or void: one side is the shipped one, the other is played by the test.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use ringhold_types::time::{Duration, Instant};
 use smallvec::smallvec;
 
 use super::super::{
-    Additions, Executed, FULL_MAX, Kept, Outbox, Proposal, Proposals, Refused, Replicas, SlotStore,
-    TRANSFER_STALL, Ticket,
+    Additions, Executed, FULL_MAX, Kept, Outbox, Phase, Proposal, Proposals, Refused, Replicas,
+    Role, SlotStore, TRANSFER_STALL, Ticket,
 };
 use crate::command::{Batch, Command};
 use crate::effect::EffectBytes;
@@ -216,5 +216,38 @@ fn a_backup_without_room_waits_for_it_and_then_gives_up() {
     let over = 100 + u64::try_from(FULL_MAX.as_millis()).expect("short");
     assert_eq!(tell(over - 1, false, replicate(1)), ack(1));
     assert_eq!(tell(over, false, replicate(1)), Some(Body::GaveUp { sid }));
+    replicas.check_invariants();
+}
+
+#[test]
+fn a_void_copy_serves_its_slot_anew_though_it_learns_of_resignation_and_reset_at_once() {
+    let (_, mut map, [me, _]) = maps();
+    let slot = Slot::new(0).expect("the first");
+    let stint = map.slot(slot).stint_of(me).expect("it is to be filled");
+    let (store, out) = (&mut Sink { has_room: true }, &mut Outbox::default());
+    let mut replicas = Replicas::new(view_of(&Map::unknown(), me), 0, SHARDS);
+    replicas.set_view(at(0), view_of(&map, me), store, out);
+    let (epoch, generation) = (Epoch(1), Generation(1));
+    let body = Body::TransferStart { epoch, generation, sid: 1, ver: map.idx, stint };
+    replicas.receive(at(0), (FOUNDER, &Message { slot, body }), store, out);
+    let mut decide = |command: &dyn Fn(Batch) -> Command| {
+        let batch = Batch { slots: SlotSet::from_iter([slot]), as_of: map.idx };
+        map.apply(MapIdx(map.idx.0 + 1), 1, &[command(batch)]);
+        view_of(&map, me)
+    };
+    let added = decide(&|batch| Command::AddReplica { batch, by: FOUNDER, who: me, stint });
+    replicas.set_view(at(1), added, store, out);
+    assert!(replicas.replica(slot).is_void, "it is in sync by the map, and was never filled");
+
+    decide(&|batch| Command::Resign { batch, by: me });
+    decide(&|batch| Command::Resign { batch, by: FOUNDER });
+    replicas.set_view(
+        at(2),
+        decide(&|batch| Command::Reset { batch, to: me, term: 1 }),
+        store,
+        out,
+    );
+    replicas.tick(at(1000), store, out);
+    assert_eq!(replicas.role(slot), Role::Primary(Phase::Serving));
     replicas.check_invariants();
 }
