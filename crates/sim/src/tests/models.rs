@@ -308,6 +308,20 @@ fn a_reset_loses_what_is_in_flight_but_a_prefix_and_never_reorders() {
 }
 
 #[test]
+fn a_process_is_not_told_of_the_reset_of_a_dial_that_never_reached_it() {
+    for seed in 0..10 {
+        let mut world = world(WorldProfile::calm(), seed, &[vec![to(1, FRAMES)], vec![]]);
+        world.cut(A, B);
+        pass(&mut world, 100);
+        world.mend(A, B);
+        world.reset_between(A, B);
+        pass(&mut world, 2000);
+        assert_eq!(of(&world, A).events, ["closed"], "seed {seed}");
+        assert!(of(&world, B).events.is_empty(), "seed {seed}");
+    }
+}
+
+#[test]
 fn the_ends_of_a_reset_learn_of_it_at_different_times() {
     let mut one_alone = 0;
     for seed in 0..50 {

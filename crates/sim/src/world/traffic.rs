@@ -255,8 +255,12 @@ impl World {
     fn end_closed(&mut self, line: Line, side: Side) {
         let Some(connection) = self.network.get(line) else { return };
         let end = *connection.end(side);
-        self.hosts[end.host.idx()].conns.remove(&end.conn);
         self.network.close(line, side);
+        if (side, end.phase) == (Side::Acceptor, Phase::Dialling) {
+            // Never accepted: it has no id, and no process knows of it.
+            return;
+        }
+        self.hosts[end.host.idx()].conns.remove(&end.conn);
         self.deliver(end.host, Delivery::Closed(end.conn));
     }
 
