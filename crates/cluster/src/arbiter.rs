@@ -168,10 +168,18 @@ impl Arbiter {
         let has_witness = || sharing::peers(map, accused).iter().any(|&member| member != by);
         let is_held = is_heard || (is_mine || is_new) && has_witness();
         if !is_held {
-            mark("accusation.of-unheard");
+            mark(if is_mine || is_new {
+                "accusation.without-witness"
+            } else {
+                "accusation.of-unheard"
+            });
             return Ruling::Grant(Box::new(command));
         }
-        mark("accusation.held");
+        mark(match (is_heard, is_mine) {
+            (true, _) => "accusation.held",
+            (false, true) => "accusation.held-of-leader",
+            (false, false) => "accusation.held-after-election",
+        });
         let mut hold = Hold {
             began: now,
             until: now.after(HOLD),

@@ -181,6 +181,13 @@ pub enum Command {
         /// What.
         outcome: Outcome,
     },
+    /// A member has learnt that [`Settings::is_auto_reset`] was switched on: it serves under a metadata lease.
+    Leased {
+        /// The member.
+        by: Member,
+        /// The map index that it has applied.
+        as_of: MapIdx,
+    },
 }
 
 encoded_enum!(Command, "command" {
@@ -203,6 +210,7 @@ encoded_enum!(Command, "command" {
     17 => BalancerRecord { decision, overrides, as_of },
     18 => BalancerOutcome { number, outcome },
     19 => SetMemory { memory },
+    20 => Leased { by, as_of },
 });
 
 impl Command {
@@ -214,7 +222,8 @@ impl Command {
             | Self::TakeOver { by, .. }
             | Self::AddReplica { by, .. }
             | Self::HandOver { by, .. }
-            | Self::Resign { by, .. } => Some(*by),
+            | Self::Resign { by, .. }
+            | Self::Leased { by, .. } => Some(*by),
             Self::Register { .. }
             | Self::DeclareDead { .. }
             | Self::SetFilling { .. }
@@ -264,7 +273,12 @@ impl Map {
             Command::Register { name, after, announced } => self.register(name, *after, announced),
             Command::DeclareDead { member, term: measured } => {
                 let is_of_term = measured.is_none_or(|measured| measured == term);
-                if (is_of_term || without(Rule::TermOnDeath)) && self.is_alive(*member) {
+                let is_harmless =
+                    measured.is_none() || self.is_leased(*member) || self.is_empty_handed(*member);
+                if (is_of_term || without(Rule::TermOnDeath))
+                    && is_harmless
+                    && self.is_alive(*member)
+                {
                     self.change_node(member.node, |node| node.is_alive = false);
                 }
             }
@@ -379,7 +393,15 @@ impl Map {
             }
             Command::SetCluster { settings } => {
                 if settings.is_valid() {
+                    if settings.is_auto_reset && !self.settings.is_auto_reset {
+                        self.unleased = Arc::new(self.members().map(|it| (it, self.idx)).collect());
+                    }
                     self.settings = *settings;
+                }
+            }
+            Command::Leased { by, as_of } => {
+                if self.unleased.get(by).is_some_and(|since| since <= as_of) {
+                    Arc::make_mut(&mut self.unleased).remove(by);
                 }
             }
             Command::PutNamespace { record } => self.put_namespace(record),

@@ -67,8 +67,6 @@ pub struct LeadOut {
     pub dials: BTreeSet<Member>,
     /// Leadership is to go to the voter of this member.
     pub abdicates_to: Option<Member>,
-    /// So many members fell silent together that none of them is declared dead; an operator decides.
-    pub is_stuck: bool,
 }
 
 /// The leader of one term.
@@ -143,6 +141,18 @@ impl Lead {
         self.arbiter.hear(now, (member, unheard), map, &mut out.commands);
     }
 
+    /// Notes that another process waits for the name of `member`, which then does not count among many that are silent.
+    pub fn note_claim(&mut self, now: Instant, member: Member) {
+        self.deaths.claim(now, member);
+    }
+
+    /// Who is silent for [`META_DEAD`] and waits for an operator to be declared dead: too many fell silent together, or it may serve
+    /// without a metadata lease.
+    #[must_use]
+    pub fn undeclared(&self) -> &[Member] {
+        &self.deaths.undeclared
+    }
+
     /// Takes what a member tells of its load.
     pub fn take_load(&mut self, now: Instant, member: Member, report: LoadReport) {
         self.balancer.take(now, member, report);
@@ -212,10 +222,8 @@ impl Lead {
             return;
         }
         self.looked_at = Some(now);
-        if map.settings.is_auto_reset {
-            let heard = |member| self.arbiter.heard_at(member);
-            out.is_stuck = self.deaths.declare(now, (map, self.term), heard, &mut out.commands);
-        }
+        let heard = |member| self.arbiter.heard_at(member);
+        self.deaths.declare(now, (map, self.term), heard, &mut out.commands);
         let is_there = |member: Member| {
             let heard_at =
                 self.arbiter.heard_at(member).unwrap_or_else(|| self.arbiter.elected_at());

@@ -171,6 +171,8 @@ pub struct Map {
     pub memory: u64,
     /// What the balancer has decided.
     pub balancing: Arc<Balancing>,
+    /// Members that may still serve without a metadata lease, each with the index at which [`Settings::is_auto_reset`] was switched on.
+    pub(crate) unleased: Arc<BTreeMap<Member, MapIdx>>,
     pub(crate) nodes: Arc<BTreeMap<NodeId, NodeRecord>>,
     pub(crate) node_next: NodeId,
     pub(crate) namespaces: Arc<BTreeMap<NamespaceId, NamespaceRecord>>,
@@ -225,6 +227,7 @@ impl Map {
             ack: AckMode::Strict,
             memory: 0,
             balancing: Arc::default(),
+            unleased: Arc::default(),
             nodes: Arc::new(BTreeMap::from([(FOUNDER.node, record)])),
             node_next: NodeId(FOUNDER.node.0 + 1),
             namespaces: Arc::default(),
@@ -245,6 +248,7 @@ impl Map {
             ack: AckMode::Strict,
             memory: 0,
             balancing: Arc::default(),
+            unleased: Arc::default(),
             nodes: Arc::default(),
             node_next: FOUNDER.node,
             namespaces: Arc::default(),
@@ -382,6 +386,12 @@ impl Map {
         self.node(member.node).is_some_and(|node| node.incarnation > member.incarnation)
     }
 
+    /// Whether `member` is known to stop serving when no metadata leader answers it. Only then does its silence allow to reset its slots.
+    #[must_use]
+    pub fn is_leased(&self, member: Member) -> bool {
+        self.settings.is_auto_reset && !self.unleased.contains_key(&member)
+    }
+
     /// Whether no slot has a copy at `member`, or is to get one.
     #[must_use]
     pub fn is_empty_handed(&self, member: Member) -> bool {
@@ -449,17 +459,9 @@ impl Encode for Map {
         self.cluster_incarnation.encode(out);
         self.hash_seed.encode(out);
         self.settings.encode(out);
-        (self.nodes.len() as u64).encode(out);
-        self.nodes.iter().for_each(|(id, record)| {
-            id.encode(out);
-            record.encode(out);
-        });
+        encode_table(&self.nodes, out);
         self.node_next.encode(out);
-        (self.namespaces.len() as u64).encode(out);
-        self.namespaces.iter().for_each(|(id, record)| {
-            id.encode(out);
-            record.encode(out);
-        });
+        encode_table(&self.namespaces, out);
         self.namespace_next.encode(out);
         // Runs of equal configurations: a new cluster's map is a few dozen bytes.
         for (count, config) in self.table.runs() {
@@ -468,7 +470,12 @@ impl Encode for Map {
         }
         // Told by the end of the bytes when it is the usual one: a map is the last of what carries it.
         let is_balancing = *self.balancing != Balancing::default();
-        let is_told = [self.ack != AckMode::Strict, is_balancing, self.memory != 0];
+        let is_told = [
+            self.ack != AckMode::Strict,
+            is_balancing,
+            self.memory != 0,
+            !self.unleased.is_empty(),
+        ];
         let told = is_told.iter().rposition(|is_told| *is_told).map_or(0, |last| last + 1);
         if told > 0 {
             self.ack.encode(out);
@@ -478,6 +485,9 @@ impl Encode for Map {
         }
         if told > 2 {
             self.memory.encode(out);
+        }
+        if told > 3 {
+            encode_table(&self.unleased, out);
         }
     }
 }
@@ -519,7 +529,19 @@ impl Decode for Map {
             map.memory = u64::decode(reader)?;
             is_told = map.memory != 0;
         }
+        if !reader.is_empty() {
+            map.unleased = Arc::new(decode_table(reader, NODES_MAX)?);
+            is_told = !map.unleased.is_empty();
+        }
         if is_told { Ok(map) } else { Err(Malformed::OutOfRange { what: "end of a map" }) }
+    }
+}
+
+fn encode_table<K: Encode, V: Encode>(table: &BTreeMap<K, V>, out: &mut Vec<u8>) {
+    (table.len() as u64).encode(out);
+    for (key, value) in table {
+        key.encode(out);
+        value.encode(out);
     }
 }
 

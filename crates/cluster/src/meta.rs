@@ -191,6 +191,20 @@ impl MetaLog {
         Self::new(recovered.header.raft_id, seed, Durability::Disk, store)
     }
 
+    /// What a recovered log comes to by itself: it has applied all that it knows to be committed, and leads if it is the only voter. It is to be
+    /// looked at and dropped: nothing of it was written.
+    #[must_use]
+    pub fn rehearse(recovered: &Recovered) -> Self {
+        let (mut log, mut out) = (Self::recover(0, recovered), MetaOut::default());
+        for step in [Self::ready, Self::campaign] {
+            step(&mut log, &mut out);
+            while log.is_persisting() {
+                log.persisted(&mut out);
+            }
+        }
+        log
+    }
+
     fn new(raft_id: RaftId, seed: u64, durability: Durability, store: Store) -> Self {
         assert!(raft_id.0 != 0, "0 is no raft id");
         let config = Config {

@@ -23,8 +23,8 @@ use std::sync::Arc;
 use ringhold_cluster::accuser::{Accuser, REPEAT, RIGHT};
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::command::{Batch, Command};
-use ringhold_cluster::control::{Control, Unheard};
-use ringhold_cluster::heartbeat::{Beat, Heartbeats, PERIOD, Reaction};
+use ringhold_cluster::control::Control;
+use ringhold_cluster::heartbeat::{Beat, Heartbeats, Reaction};
 use ringhold_cluster::lead::Wish;
 use ringhold_cluster::map::{FOUNDER, Founding, Map};
 use ringhold_cluster::meta::disk::Recovered;
@@ -42,10 +42,6 @@ use ringhold_types::time::{Duration, Instant};
 
 use leading::Leading;
 
-/// The metadata heartbeats whose send time is remembered.
-const META_SENT_MAX: usize = 64;
-/// Without an answer of the leader for so long a node asks who leads.
-const LEADER_LOST: Duration = PERIOD.saturating_mul(3);
 /// Between two questions for the leader, for the map, or to be registered.
 const ASK_EVERY: Duration = Duration::from_millis(20);
 /// A voter whose connection to the leader was refused waits so long for each that is before it, then stands for
@@ -461,35 +457,6 @@ impl Core {
         }
         self.tick_leading(now, out);
         self.call_next(now, out);
-    }
-
-    /// Tells the metadata leader that this node is there, and looks for the leader when there is none that answers.
-    fn tell_leader(&mut self, now: Instant, me: Member, out: &mut Vec<Output>) {
-        let is_lost = now.since(self.meta_answered) > LEADER_LOST || self.leader.is_none();
-        if is_lost && now.since(self.asked_leader_at) >= ASK_EVERY {
-            self.asked_leader_at = now;
-            for member in self.map.members().filter(|member| *member != me).collect::<Vec<_>>() {
-                send(To::Member(member), Control::WhoLeads, out);
-            }
-        }
-        let suspects: BTreeSet<Member> = self.heartbeats.suspects(now).collect();
-        let is_new = !suspects.is_subset(&self.told_suspects);
-        if now.since(self.meta_sent_at) < PERIOD && !is_new {
-            return;
-        }
-        let Some(leader) = self.leader() else { return };
-        self.meta_sent_at = now;
-        self.meta_id += 1;
-        self.meta_sent.push_back((self.meta_id, now));
-        if self.meta_sent.len() > META_SENT_MAX {
-            self.meta_sent.pop_front();
-        }
-        self.told_suspects.clone_from(&suspects);
-        let (id, have) = (self.meta_id, self.map.idx);
-        let suspects = suspects.into_iter().collect();
-        let unheard = Unheard { suspects, around: self.around.clone() };
-        let beat = Control::MetaBeat { id, unheard, have };
-        self.send_or_take(now, leader, beat, out);
     }
 
     /// Sends to a member, or takes it at once when that is this one.

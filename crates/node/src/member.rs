@@ -263,6 +263,7 @@ pub struct Participant {
     /// How often they are, by the map of this index.
     add_every: (MapIdx, Duration),
     overdrawn: usize,
+    clock_offset: Duration,
     /// The last call of another cluster, and the connection that it stands with.
     called: Option<(u64, Call)>,
     /// Empty, for what the connections want: its memory is used again.
@@ -301,6 +302,7 @@ impl Participant {
             added_at: Instant(0),
             add_every: (MapIdx(0), ADD_EVERY),
             overdrawn: 0,
+            clock_offset: Duration::ZERO,
             called: None,
             spare: Vec::new(),
         }
@@ -322,6 +324,12 @@ impl Participant {
     #[must_use]
     pub fn overdrawn(&self) -> usize {
         self.overdrawn
+    }
+
+    /// How far the clocks of slots that it took over were ahead of its own with the last tick, at most.
+    #[must_use]
+    pub fn clock_offset(&self) -> Duration {
+        self.clock_offset
     }
 
     /// Whether it and all with whom it exchanges heartbeats hear each other directly.
@@ -582,10 +590,10 @@ impl Participant {
             self.added_at = now.instant;
             Additions::Proposed
         };
-        self.is_transferring = false;
+        (self.is_transferring, self.clock_offset) = (false, Duration::ZERO);
         for idx in 0..shards.count() {
             shards.step(now, idx, |cell| {
-                cell.tick_copies(now);
+                self.clock_offset = self.clock_offset.max(cell.tick_copies(now));
                 cell.propose(now, additions, &mut proposals);
                 self.is_transferring |= cell.is_transferring();
             });

@@ -119,6 +119,28 @@ fn a_member_is_declared_dead_in_the_term_it_was_measured_in() {
     assert!(!log.apply(Command::DeclareDead { member: dead, term: None }), "it was the old one");
 }
 
+/// One that was cut off before the switch goes on serving: its slots must not begin anew beside it.
+#[test]
+fn silence_ends_only_who_knows_that_it_needs_a_metadata_lease() {
+    let mut log = Log::of(2);
+    log.add(SLOT, member(2));
+    let death = || Command::DeclareDead { member: member(2), term: Some(TERM) };
+    let switch = |is_auto_reset| Command::SetCluster {
+        settings: Settings { is_auto_reset, ..Settings::STANDARD },
+    };
+    log.apply(switch(false));
+    assert!(!log.apply(death()), "it was measured before the switch");
+    log.apply(switch(true));
+    let late = Command::Leased { by: member(2), as_of: log.map.idx };
+    assert!(!log.apply(death()));
+    log.apply(switch(false));
+    log.apply(switch(true));
+    assert!(!log.apply(late), "it may know of the second switch, and not of the third");
+    assert!(log.register("n3", 0, 3) && log.map.is_leased(member(3)), "who comes later knows");
+    assert!(log.apply(Command::Leased { by: member(2), as_of: log.map.idx }));
+    assert!(log.apply(death()));
+}
+
 #[test]
 fn nodes_are_replaced_under_new_names_without_end() {
     let mut log = Log::of(1);

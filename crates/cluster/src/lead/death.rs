@@ -15,6 +15,9 @@ use crate::mutants::{Rule, without};
 /// A leader whose own tick was later than this counts everybody's silence afresh.
 const LATE: Duration = META_DEAD.checked_div(4).expect("not by zero");
 
+/// A process that waits for a name asks for it much more often than this.
+const CLAIM_LASTS: Duration = Duration::from_secs(1);
+
 /// Since when each member may be called silent.
 #[derive(Debug)]
 pub(super) struct Deaths {
@@ -25,11 +28,27 @@ pub(super) struct Deaths {
     known: BTreeMap<Member, Instant>,
     /// When too many were silent together last.
     many_at: Option<Instant>,
+    /// When another process last asked for the name of a member.
+    claimed_at: BTreeMap<Member, Instant>,
+    /// Who is silent for [`META_DEAD`], and is left to an operator.
+    pub(super) undeclared: Vec<Member>,
 }
 
 impl Deaths {
     pub(super) fn new(now: Instant) -> Self {
-        Self { from: now, ticked_at: now, known: BTreeMap::new(), many_at: None }
+        Self {
+            from: now,
+            ticked_at: now,
+            known: BTreeMap::new(),
+            many_at: None,
+            claimed_at: BTreeMap::new(),
+            undeclared: Vec::new(),
+        }
+    }
+
+    /// Notes that another process waits for the name of `member`.
+    pub(super) fn claim(&mut self, now: Instant, member: Member) {
+        self.claimed_at.insert(member, now);
     }
 
     /// Notes that time went on; called before anything is judged.
@@ -39,20 +58,21 @@ impl Deaths {
         }
         self.ticked_at = now;
         self.known.retain(|member, _| map.is_alive(*member));
+        self.claimed_at.retain(|_, at| now.since(*at) < CLAIM_LASTS);
         for member in map.members() {
             let known = if without(Rule::ClocksAfresh) { Instant(0) } else { now };
             self.known.entry(member).or_insert(known);
         }
     }
 
-    /// Proposes the death of those who are silent for [`META_DEAD`]. True: too many are, and none is declared dead.
+    /// Proposes the death of those who are silent for [`META_DEAD`], unless too many are, or they may serve without a metadata lease.
     pub(super) fn declare(
         &mut self,
         now: Instant,
         (map, term): (&Map, u64),
         heard: impl Fn(Member) -> Option<Instant>,
         commands: &mut Vec<Command>,
-    ) -> bool {
+    ) {
         let since = |member: Member| {
             let known = self.known.get(&member).copied().unwrap_or(now);
             heard(member).unwrap_or_default().max(self.from).max(known)
@@ -60,23 +80,31 @@ impl Deaths {
         let live: Vec<Member> = map.members().collect();
         let silent_max = (live.len() / 3).max(1);
         let mut is_stuck = false;
-        let mut dead = Vec::new();
+        let (mut dead, mut undeclared) = (Vec::new(), Vec::new());
         for &member in &live {
             let silent_since = since(member);
             if now.since(silent_since) <= META_DEAD {
                 continue;
             }
-            // Those who fell silent in the same window.
+            if !map.is_leased(member) {
+                undeclared.push(member);
+                continue;
+            }
+            // Those who fell silent in the same window. One whose successor is here was replaced, not cut off.
             let together = live.iter().filter(|&&other| {
                 let other_since = since(other);
-                now.since(other_since) > FRESH && other_since.after(META_DEAD) > silent_since
+                now.since(other_since) > FRESH
+                    && other_since.after(META_DEAD) > silent_since
+                    && !self.claimed_at.contains_key(&other)
             });
             if together.count() > silent_max && !without(Rule::ManySilent) {
                 is_stuck = true;
+                undeclared.push(member);
             } else {
                 dead.push(member);
             }
         }
+        self.undeclared = undeclared;
         if is_stuck {
             mark("death.too-many");
             self.many_at = Some(now);
@@ -89,6 +117,5 @@ impl Deaths {
             });
             commands.extend(declared);
         }
-        is_stuck
     }
 }

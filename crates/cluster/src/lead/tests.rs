@@ -156,7 +156,7 @@ fn who_is_silent_for_long_is_declared_dead_and_nobody_sooner() {
     assert!(!ends_any(&led.pass(META_DEAD - Duration::from_millis(200), &heard)));
     let out = led.pass(Duration::from_millis(350), &heard);
     let expected = Command::DeclareDead { member: member(3), term: Some(TERM) };
-    assert!(out.commands.contains(&expected) && !out.is_stuck);
+    assert!(out.commands.contains(&expected) && led.lead.undeclared().is_empty());
 }
 
 #[test]
@@ -164,7 +164,40 @@ fn when_many_are_silent_together_an_operator_decides() {
     let mut led = Led::of(3);
     led.settle(&[FOUNDER, member(2), member(3)]);
     let out = led.pass(META_DEAD + Duration::from_secs(1), &[FOUNDER]);
-    assert!(out.is_stuck && !ends_any(&out));
+    assert!(!ends_any(&out));
+    assert_eq!(led.lead.undeclared(), [member(2), member(3)]);
+    led.pass(Duration::from_millis(100), &[FOUNDER, member(2), member(3)]);
+    assert_eq!(led.lead.undeclared(), []);
+}
+
+/// As when two hosts are replaced at once, under their names and at other addresses.
+#[test]
+fn members_whose_names_are_claimed_are_not_too_many() {
+    let mut led = Led::of(5);
+    let there = [FOUNDER, member(2), member(3)];
+    let mut commands = Vec::new();
+    for _ in 0..160 {
+        [4, 5].into_iter().for_each(|node| led.lead.note_claim(led.now, member(node)));
+        commands.extend(led.pass(Duration::from_millis(100), &there).commands);
+    }
+    for node in [4, 5] {
+        assert!(
+            commands.contains(&Command::DeclareDead { member: member(node), term: Some(TERM) })
+        );
+    }
+    led.pass(Duration::from_secs(2), &there);
+    assert_eq!(led.lead.undeclared().len(), 2, "a claim that is not repeated lapses");
+}
+
+#[test]
+fn who_may_serve_without_a_metadata_lease_is_left_to_an_operator() {
+    let mut led = Led::of(3);
+    let off = Settings { is_auto_reset: false, ..Settings::STANDARD };
+    for settings in [off, Settings::STANDARD] {
+        led.apply(Command::SetCluster { settings });
+        assert!(!ends_any(&led.pass(META_DEAD + Duration::from_secs(1), &[FOUNDER, member(2)])));
+        assert_eq!(led.lead.undeclared(), [member(3)]);
+    }
 }
 
 #[test]
@@ -404,7 +437,8 @@ fn who_comes_back_last_after_many_were_silent_has_time_to() {
     let mut led = Led::of(5);
     let all: Vec<Member> = (1..=5).map(member).collect();
     led.settle(&all);
-    assert!(led.pass(META_DEAD + Duration::from_secs(1), &all[..3]).is_stuck);
+    led.pass(META_DEAD + Duration::from_secs(1), &all[..3]);
+    assert!(!led.lead.undeclared().is_empty());
     assert!(!ends_any(&led.pass(Duration::from_secs(5), &all[..4])), "the fourth is back");
     assert!(ends_any(&led.pass(META_DEAD, &all[..4])));
 }

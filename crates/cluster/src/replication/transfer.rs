@@ -14,6 +14,7 @@ use super::replica::{Follower, Phase, Primary, Role, Transfer};
 use super::{Outbox, Replicas, SlotStore, TRANSFER_STALL};
 use crate::effect::EffectBytes;
 use crate::map::{FILLING_MAX, Filling};
+use crate::marks::mark;
 use crate::message::{Body, Message};
 use crate::mutants::{Rule, without};
 
@@ -228,6 +229,7 @@ impl Replicas {
                 let is_filled = follower.is_synced || follower.stint == MapIdx(0);
                 follower.member != member || is_filled || is_required
             });
+            mark("session.reconnected");
             let begins_anew = primary.transfers.len() + primary.followers.len() < count;
             let mut unsynced = None;
             for follower in primary.followers.iter_mut().filter(|other| other.member == member) {

@@ -7,7 +7,8 @@ use ringhold_cluster::map::FOUNDER;
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::time::Instant;
 
-use super::{Core, LEADER_LOST, Output};
+use super::leader::LEADER_LOST;
+use super::{Core, Output};
 use crate::peers::Call;
 
 impl Core {

@@ -1,12 +1,54 @@
-//! Who leads the metadata, as far as a node knows.
+//! Who leads the metadata, as far as a node knows, and the heartbeats that it is sent.
 
+use std::collections::BTreeSet;
+
+use ringhold_cluster::command::Command;
+use ringhold_cluster::control::{Control, Unheard};
+use ringhold_cluster::heartbeat::PERIOD;
 use ringhold_cluster::lead::META_LEASE;
 use ringhold_types::id::Member;
-use ringhold_types::time::Instant;
+use ringhold_types::time::{Duration, Instant};
 
-use super::Core;
+use super::{ASK_EVERY, Core, Output, To, send};
+
+/// The metadata heartbeats whose send time is remembered.
+const META_SENT_MAX: usize = 64;
+/// Without an answer of the leader for so long a node asks who leads.
+pub(super) const LEADER_LOST: Duration = PERIOD.saturating_mul(3);
 
 impl Core {
+    /// Tells the metadata leader that this node is there, and looks for the leader when there is none that answers.
+    pub(super) fn tell_leader(&mut self, now: Instant, me: Member, out: &mut Vec<Output>) {
+        let is_lost = now.since(self.meta_answered) > LEADER_LOST || self.leader.is_none();
+        if is_lost && now.since(self.asked_leader_at) >= ASK_EVERY {
+            self.asked_leader_at = now;
+            for member in self.map.members().filter(|member| *member != me).collect::<Vec<_>>() {
+                send(To::Member(member), Control::WhoLeads, out);
+            }
+        }
+        let suspects: BTreeSet<Member> = self.heartbeats.suspects(now).collect();
+        let is_new = !suspects.is_subset(&self.told_suspects);
+        if now.since(self.meta_sent_at) < PERIOD && !is_new {
+            return;
+        }
+        let Some(leader) = self.leader() else { return };
+        self.meta_sent_at = now;
+        self.meta_id += 1;
+        self.meta_sent.push_back((self.meta_id, now));
+        if self.meta_sent.len() > META_SENT_MAX {
+            self.meta_sent.pop_front();
+        }
+        self.told_suspects.clone_from(&suspects);
+        let (id, have) = (self.meta_id, self.map.idx);
+        let suspects = suspects.into_iter().collect();
+        let unheard = Unheard { suspects, around: self.around.clone() };
+        let beat = Control::MetaBeat { id, unheard, have };
+        self.send_or_take(now, leader, beat, out);
+        if self.map.settings.is_auto_reset && !self.map.is_leased(me) {
+            self.ask_leader(now, Command::Leased { by: me, as_of: self.applied }, None, out);
+        }
+    }
+
     pub(super) fn on_meta_answer(&mut self, from: Member, (id, term): (u64, u64), is_voter: bool) {
         let Some(&(_, sent_at)) = self.meta_sent.iter().find(|(known, _)| *known == id) else {
             return;

@@ -43,6 +43,8 @@ pub(super) struct Leading {
 struct Claim {
     from: Sender,
     nonce: u128,
+    /// Whether it has the member's part of the log: the lock of that directory is free only when the member's process has ended.
+    has_directory: bool,
     command: Command,
 }
 
@@ -56,6 +58,12 @@ impl Core {
             && self.commands.is_empty()
             && self.leading.as_ref().is_none_or(|leading| !leading.lead.is_judging())
             && self.log.as_ref().filter(|log| log.is_leader()).is_none_or(is_committed)
+    }
+
+    /// The silent members that wait for an operator, if this node leads; see [`Lead::undeclared`].
+    #[must_use]
+    pub fn undeclared(&self) -> &[Member] {
+        self.leading.as_ref().map_or(&[], |leading| leading.lead.undeclared())
     }
 
     /// Begins with what the log has to hand out.
@@ -232,7 +240,7 @@ impl Core {
             return self.say_leader(reply_to(from), out);
         }
         match (&command, from) {
-            (Command::Register { .. }, _) => self.on_claim(from, command, out),
+            (Command::Register { .. }, _) => self.on_claim(now, from, command, out),
             (_, Sender::Stranger(_) | Sender::Voter(_)) => out.push(Output::Misbehaved { from }),
             (_, Sender::Member(member)) if command.by().is_some_and(|by| by != member) => {
                 out.push(Output::Misbehaved { from });
@@ -264,7 +272,7 @@ impl Core {
     }
 
     /// A process wants a name. When another one that may be alive has it, that one's address is dialled first.
-    fn on_claim(&mut self, from: Sender, command: Command, out: &mut Vec<Output>) {
+    fn on_claim(&mut self, now: Instant, from: Sender, command: Command, out: &mut Vec<Output>) {
         let Command::Register { name, announced, .. } = &command else { return };
         let holder = self.map.named(name).filter(|(_, record)| record.is_alive);
         let Some((node, record)) = holder else { return self.keep_command(command) };
@@ -273,8 +281,10 @@ impl Core {
             return;
         }
         let (member, nonce) = (record.member(node), announced.nonce);
+        let has_directory = announced.raft_id != 0 && announced.raft_id == record.announced.raft_id;
         let Some(leading) = &mut self.leading else { return };
-        leading.claims.insert(member, Claim { from, nonce, command });
+        leading.lead.note_claim(now, member);
+        leading.claims.insert(member, Claim { from, nonce, has_directory, command });
         out.push(Output::Dial { member });
     }
 
@@ -299,6 +309,9 @@ impl Core {
                 }
                 Dialled::Answered { nonce } if Some(nonce) == registered => {
                     send(reply_to(claim.from), Control::NameTaken, out);
+                }
+                Dialled::Answered { .. } | Dialled::Silent if claim.has_directory => {
+                    self.keep_command(claim.command);
                 }
                 // Whoever it is: only its death frees the name.
                 Dialled::Answered { .. } | Dialled::Silent => {}

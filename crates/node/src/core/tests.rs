@@ -18,7 +18,7 @@ use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Instant;
 
 use super::voters::{Candidate, Presence, changes};
-use super::{Core, Identity, Input, Output, Sender};
+use super::{Core, Dialled, Identity, Input, Output, Sender};
 use crate::peers::Call;
 
 fn name(text: &str) -> NodeName {
@@ -128,7 +128,7 @@ fn a_voter_that_is_no_longer_one_is_not_heard_and_breaks_no_rule() {
     assert!(say(RaftId(77), RaftId(78)), "this is for somebody else");
 }
 
-/// An upper case letter is a node that is gone.
+/// An upper case letter is a node that is gone. Those from `u` to `w` are in one zone, those from `x` on in another.
 fn voters_become(voters: &str, learners: &str, candidates: &str, expected: &[Change]) {
     let ids = |text: &str| text.bytes().map(|it| RaftId(it.into())).collect::<Vec<_>>();
     let membership =
@@ -137,11 +137,16 @@ fn voters_become(voters: &str, learners: &str, candidates: &str, expected: &[Cha
         let is_there = letter.is_ascii_lowercase();
         Candidate {
             id: RaftId(u64::from(letter.to_ascii_lowercase())),
+            zone: match letter.to_ascii_lowercase() {
+                'u'..='w' => "one",
+                'x'..='z' => "another",
+                _ => "",
+            },
             presence: if is_there { Presence::Heard } else { Presence::Gone },
             is_caught_up: is_there,
         }
     };
-    let candidates: Vec<Candidate> = candidates.chars().map(candidate).collect();
+    let candidates: Vec<Candidate<'_>> = candidates.chars().map(candidate).collect();
     assert_eq!(changes(&membership, &candidates, 0), expected, "{voters} {learners}");
 }
 
@@ -196,6 +201,57 @@ fn of_five_voters_three_remain_when_no_more_nodes_are_there() {
 fn voters_become_fewer_only_for_nodes_that_leave() {
     voters_become("abc", "", "ab", &[remove('c'), remove('b')]);
     voters_become("abcde", "", "abcdef", &[remove('d'), remove('e')]);
+}
+
+#[test]
+fn voters_are_spread_over_zones() {
+    voters_become("u", "", "uvx", &[learn('x')]);
+    voters_become("uxa", "", "uvxAb", &[learn('b')]);
+    voters_become("uvw", "", "uvw", &[]);
+    voters_become("uvw", "", "uvwx", &[learn('x')]);
+    voters_become("uvw", "x", "uvwx", &[add('x'), remove('w')]);
+    voters_become("uvx", "", "uvwxyz", &[]);
+    voters_become("uvx", "a", "uvwxa", &[add('a'), remove('v')]);
+    voters_become("uxa", "", "uvwxyab", &[learn('b')]);
+}
+
+/// What the leader makes of a process that wants the name `b`, when a dial of the one that has it ends so: whether it is registered.
+fn takes_name(raft_id: u64, outcome: Dialled) -> bool {
+    let mut core = leading();
+    admit(&mut core, "b", 2);
+    let announced = Box::new(Announcement::of(3, raft_id, "elsewhere"));
+    let command = Command::Register { name: name("b"), after: Incarnation(1), announced };
+    tell(&mut core, Control::Propose { command, accused: None });
+    core.step(Instant(2), Input::Dialled { member: B, outcome }, &mut Vec::new());
+    !core.map().is_alive(B)
+}
+
+#[test]
+fn who_has_the_directory_of_a_silent_member_takes_its_name_at_once() {
+    assert!(takes_name(7, Dialled::Silent));
+    assert!(!takes_name(8, Dialled::Silent), "it may be cut off");
+    assert!(!takes_name(7, Dialled::Answered { nonce: 2 }), "the directory was copied");
+}
+
+#[test]
+fn a_member_says_when_it_acts_on_the_need_of_a_metadata_lease() {
+    let mut core = leading();
+    for is_auto_reset in [false, true] {
+        let settings = Settings { is_auto_reset, ..Settings::STANDARD };
+        core.step(
+            Instant(1),
+            Input::Operate { command: Command::SetCluster { settings } },
+            &mut Vec::new(),
+        );
+    }
+    core.step(Instant(100_000_000), Input::Tick { is_short: false }, &mut Vec::new());
+    assert!(!core.map().is_leased(FOUNDER), "its shards do not know it yet");
+    while core.view().map.idx < core.map().idx {
+        act(&mut core);
+    }
+    act(&mut core);
+    core.step(Instant(200_000_000), Input::Tick { is_short: false }, &mut Vec::new());
+    assert!(core.map().is_leased(FOUNDER));
 }
 
 #[test]

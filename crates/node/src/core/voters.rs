@@ -1,7 +1,8 @@
 //! Who votes on the metadata: the leader chooses 1, 3 or 5 (section 14).
 //!
 //! A voter that is gone is swapped for a member that has caught up as a learner, in one joint change; there are never two
-//! voters or four. While there is nobody to take its place it keeps it, but two of five that are gone leave three.
+//! voters or four. While there is nobody to take its place it keeps it, but two of five that are gone leave three. Voters are
+//! spread over zones: one of a zone that has two more than another is swapped in the same way.
 
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::{Change, Membership, RaftId};
@@ -42,9 +43,9 @@ impl Core {
     }
 
     /// The nodes that are meant to vote: the leader's first, then in their order.
-    fn candidates(&self, now: Instant, log: &MetaLog) -> Vec<Candidate> {
+    fn candidates<'a>(&'a self, now: Instant, log: &MetaLog) -> Vec<Candidate<'a>> {
         let Some(leading) = &self.leading else { return Vec::new() };
-        let candidate = |(node, record): (NodeId, &NodeRecord)| {
+        let candidate = |(node, record): (NodeId, &'a NodeRecord)| {
             let member = record.member(node);
             let heard_at = leading.lead.heard_at(member);
             let is_mine = Some(member) == self.me;
@@ -60,9 +61,14 @@ impl Core {
             } else {
                 Presence::Gone
             };
-            Candidate { id, presence, is_caught_up: is_caught_up(log, id) }
+            Candidate {
+                id,
+                zone: &record.announced.zone,
+                presence,
+                is_caught_up: is_caught_up(log, id),
+            }
         };
-        let mut candidates: Vec<Candidate> = self
+        let mut candidates: Vec<Candidate<'_>> = self
             .map
             .nodes()
             .filter(|(_, record)| record.announced.raft_id != 0)
@@ -82,7 +88,7 @@ impl Core {
         if !candidates.iter().any(|candidate| candidate.id == mine) {
             // This leader's node leaves, and no leader removes itself: another voter is to lead, and to do the rest. If there
             // is none, one is made.
-            let is_heir = |it: &Candidate| {
+            let is_heir = |it: &Candidate<'_>| {
                 it.presence == Presence::Heard && log.membership().voters.contains(&it.id)
             };
             if candidates.iter().any(is_heir) {
@@ -97,8 +103,10 @@ impl Core {
 
 /// A node that is meant to vote, as the leader sees it.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Candidate {
+pub(super) struct Candidate<'a> {
     pub(super) id: RaftId,
+    /// Empty: it shares its fate with nobody, as far as is known.
+    pub(super) zone: &'a str,
     pub(super) presence: Presence,
     pub(super) is_caught_up: bool,
 }
@@ -119,20 +127,28 @@ pub(super) enum Presence {
 /// A voter that is gone keeps its place until another one has caught up: it may be back, and a leader that hears few others
 /// must not make itself the only one. Only nodes that leave on purpose, and are no candidates, make voters fewer
 /// (docs/design/replication.md, section 14).
-pub(super) fn changes(membership: &Membership, candidates: &[Candidate], set: u8) -> Vec<Change> {
+pub(super) fn changes(
+    membership: &Membership,
+    candidates: &[Candidate<'_>],
+    set: u8,
+) -> Vec<Change> {
     if membership.is_joint() {
         return Vec::new();
     }
     let of = |id: RaftId| candidates.iter().find(|candidate| candidate.id == id);
-    let is_there = |candidate: &Candidate| candidate.presence != Presence::Gone;
+    let is_there = |candidate: &Candidate<'_>| candidate.presence != Presence::Gone;
     if let Some(&id) = membership.learners.iter().find(|id| !of(**id).is_some_and(is_there)) {
         return vec![Change::Remove { id }];
     }
-    let is_kept = |it: &&Candidate| is_there(it) && membership.voters.contains(&it.id);
+    let is_kept = |it: &&Candidate<'_>| is_there(it) && membership.voters.contains(&it.id);
     let mut kept: Vec<RaftId> = candidates.iter().filter(is_kept).map(|it| it.id).collect();
+    let wanted = wanted_count(set, membership.voters.len(), candidates);
+    if kept.len() == wanted && membership.voters.len() == wanted {
+        let crowded = crowded(&kept, candidates);
+        kept.retain(|id| Some(*id) != crowded);
+    }
     let gone = membership.voters.iter().copied().filter(|id| !kept.contains(id));
     let gone: Vec<RaftId> = gone.collect();
-    let wanted = wanted_count(set, membership.voters.len(), candidates);
     let surplus = kept.split_off(kept.len().min(wanted));
     let missing = wanted - kept.len();
     let is_ready =
@@ -151,16 +167,36 @@ pub(super) fn changes(membership: &Membership, candidates: &[Candidate], set: u8
         return newcomers.chain(gone[..swapped].iter().map(remove)).collect();
     }
     // One after another: each learns from a snapshot.
-    let is_spare = |it: &&Candidate| it.presence == Presence::Heard && !membership.contains(it.id);
-    let spare = candidates.iter().find(is_spare);
+    let is_spare =
+        |it: &&Candidate<'_>| it.presence == Presence::Heard && !membership.contains(it.id);
+    let chosen = [&kept[..], &membership.learners].concat();
+    let spare =
+        candidates.iter().filter(is_spare).min_by_key(|it| neighbours(it, &chosen, candidates));
     let is_learning = membership.learners.len() >= missing;
     spare.filter(|_| !is_learning).map(|it| Change::AddLearner { id: it.id }).into_iter().collect()
+}
+
+/// How many others of `ids` are in the zone of `candidate`.
+fn neighbours(candidate: &Candidate<'_>, ids: &[RaftId], candidates: &[Candidate<'_>]) -> usize {
+    let others = candidates.iter().filter(|it| it.id != candidate.id && ids.contains(&it.id));
+    others.filter(|it| !it.zone.is_empty() && it.zone == candidate.zone).count()
+}
+
+/// A voter in whose place another node would have fewer voters beside it in its zone. The last of such, so never the leader; none while
+/// a voter is not heard.
+fn crowded(voters: &[RaftId], candidates: &[Candidate<'_>]) -> Option<RaftId> {
+    let heard = candidates.iter().filter(|it| it.presence == Presence::Heard);
+    let (voting, others): (Vec<&Candidate<'_>>, Vec<_>) =
+        heard.partition(|it| voters.contains(&it.id));
+    let beside = |it: &&Candidate<'_>| neighbours(it, voters, candidates);
+    let fewest = others.iter().map(beside).min().filter(|_| voting.len() == voters.len())?;
+    voting.into_iter().max_by_key(beside).filter(|it| beside(it) > fewest).map(|it| it.id)
 }
 
 /// How many are to vote where `voters` do now; `set`: what the cluster was told, 0 nothing.
 ///
 /// Five become of nodes that are there: names of nodes that died and were replaced are candidates too, and would soon be a majority.
-fn wanted_count(set: u8, voters: usize, candidates: &[Candidate]) -> usize {
+fn wanted_count(set: u8, voters: usize, candidates: &[Candidate<'_>]) -> usize {
     let count = |is: fn(Presence) -> bool| candidates.iter().filter(|it| is(it.presence)).count();
     let heard = count(|presence| presence == Presence::Heard);
     let there = count(|presence| presence != Presence::Gone);

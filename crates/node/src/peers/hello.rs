@@ -9,7 +9,7 @@ use super::{Accepted, PeerOut, Peers};
 use crate::core::Sender;
 
 /// The version of the frames.
-pub const PEER_VERSION: u8 = 11;
+pub const PEER_VERSION: u8 = 12;
 
 /// What a connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

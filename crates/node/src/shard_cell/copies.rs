@@ -28,7 +28,7 @@ use ringhold_types::entry::Version;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 use ringhold_types::prefetch::prefetch;
 use ringhold_types::slot::Slot;
-use ringhold_types::time::{Instant, Now, UnixTime};
+use ringhold_types::time::{Duration, Instant, Now, UnixTime};
 use smallvec::SmallVec;
 
 use super::{CellLog, Order, ShardCell};
@@ -86,6 +86,8 @@ struct Clocks {
     shards_log2: u32,
     /// The slots of this primary whose clocks are ahead of the node's, or were a moment ago.
     ahead: BTreeMap<Slot, Ahead>,
+    /// The one of them that is furthest ahead.
+    furthest: Ahead,
     /// When those that were were taken out last, by the node's clock.
     cleared_at: u64,
 }
@@ -132,6 +134,7 @@ impl Clocks {
         let by = self.seen[slot.index() >> self.shards_log2].left(micros);
         if micros + by > self.of(slot, micros) {
             self.ahead.insert(slot, Ahead { by, at: micros });
+            self.furthest = Ahead { by: by.max(self.furthest.left(micros)), at: micros };
         }
     }
 
@@ -314,6 +317,7 @@ impl ShardCell {
             now: Instant::default(),
             step: None,
             clocks: Clocks {
+                furthest: Ahead::default(),
                 seen: vec![Ahead::default(); self.log.versions.len()].into_boxed_slice(),
                 shards_log2: self.log.shards_log2,
                 ahead: BTreeMap::new(),
@@ -422,13 +426,13 @@ impl ShardCell {
         }
     }
 
-    /// Does what time brings to its slots; see [`Replicas::tick`].
-    pub fn tick_copies(&mut self, now: Now) {
+    /// Does what time brings to its slots; see [`Replicas::tick`]. Returns how far the clock of one that it took over is ahead of the node's, at most.
+    pub fn tick_copies(&mut self, now: Now) -> Duration {
         self.with_copies(now, |replicas, store, out| replicas.tick(now.instant, store, out));
         self.ask_for_room();
-        if let Some(copied) = self.copied_mut() {
-            copied.clocks.tick(now.unix_micros);
-        }
+        let Some(copied) = self.copied_mut() else { return Duration::ZERO };
+        copied.clocks.tick(now.unix_micros);
+        Duration::from_micros(copied.clocks.furthest.left(now.unix_micros))
     }
 
     /// Whether slots are being given to others; see [`Replicas::transfer`].

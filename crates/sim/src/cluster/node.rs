@@ -56,6 +56,8 @@ const PORT_PEER: u16 = 1;
 const TRANSFER_LEN: usize = 256 * 1024;
 /// The secret of the keys' hashes.
 pub const HASH_SEED: u64 = 1;
+/// In a cluster of so many hosts each two share a zone: the first voters do, and one of them is swapped.
+const ZONED_HOSTS: u32 = 6;
 const LOG: &str = "meta";
 
 /// The machine.
@@ -147,6 +149,9 @@ impl Node {
         let mut announced = Announcement::of(nonce, raft_id.0, &birth.host.0.to_string());
         let view = format!("{}:{PORT_VIEW}", birth.host.0);
         announced.resp_cluster = Addresses(std::iter::once(Arc::from(view)).collect());
+        if hosts == ZONED_HOSTS {
+            announced.zone = Arc::from(format!("zone-{}", birth.host.0 / 2));
+        }
         announced.is_witness = design.witness == Some(design.name_of.unwrap_or(birth.host.0));
         let identity = Identity {
             name: if is_new {

@@ -309,6 +309,7 @@ fn the_clock_of_a_slot_goes_on_with_another_primary() {
     });
     assert_eq!(to.clock(slot, START), later(ahead).unix(), "neither behind what was told nor past");
     assert_eq!(to.clock(Slot::of_key(b"b"), START), START.unix(), "others are not");
+    assert_eq!(to.tick_copies(START), ahead, "its operator can be told");
     let mut before = to.clock(slot, START);
     for seconds in 1..400 {
         let now = later(Duration::from_secs(seconds));
