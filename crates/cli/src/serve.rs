@@ -207,51 +207,17 @@ fn watch(node: &Node, signals: &mut Signals) -> anyhow::Result<Option<Arc<Member
     let (membership, waiting) = (node.membership(), signals.handle());
     let watch = std::thread::Builder::new().name("membership".to_owned()).spawn(move || {
         while let Some(notice) = membership.next() {
-            match notice {
-                Notice::WrongSecret { address } => say(&format!(
-                    "warning: {address} wants to talk as a node and has another secret: start all nodes of a cluster with \
-                     the same --secret-file"
-                )),
-                Notice::CalledInVain { peers } => say(&format!(
-                    "warning: the cluster of {} knows this node and calls it back, but it has founded a cluster of its own since \
-                     it was started, and holds entries that the others lack: start it again to bring it back without them, or \
-                     with another --node name to keep both clusters",
-                    peers.join(", ")
-                )),
-                Notice::Unreached { peer } => say(&format!(
-                    "warning: no other node reaches this one at {peer}, so it gets no data: listen with --peer on an address that \
-                     they reach, or name it with --announce-peer HOST:PORT"
-                )),
-                Notice::CopyVoided { slot, check } => say(&format!(
-                    "warning: this node's copy of slot {slot} failed check {check} and was given up: the slot's other copies serve it, if it \
-                     has any, and this one is filled again. The memory of the machine is at fault, or ringhold: please report it"
-                )),
-                Notice::OtherVersion { address, versions } => {
-                    say(&format!("warning: no connection with the node at {address}: {versions}"));
-                }
-                Notice::Misbehaved { node } => say(&format!(
-                    "warning: {node} broke a rule of the protocol between nodes: see that all nodes run the same version"
-                )),
-                Notice::MemoryStays { why } => say(&format!(
-                    "warning: entries may take as much memory as before, not what the cluster's settings say: {why}"
-                )),
-                Notice::Undecided { voters } => say(&format!(
-                    "warning: no majority of the nodes that decide{} answers this one: it is cut off from them, or they are down. See from \
-                     another node whether the others go on without it, and mend the network, or start what is down; only if a majority \
-                     is gone for good `ringhold cluster force-takeover` is the way out",
-                    if voters.is_empty() { String::new() } else { format!(" ({})", voters.join(", ")) }
-                )),
-                Notice::LetGo => {
-                    say("the cluster does without this node");
-                    waiting.close();
-                    return None;
-                }
-                Notice::Ended(why) => {
-                    // The wait below ends too.
-                    waiting.close();
-                    return Some(why);
-                }
+            // The wait below ends with either of the first two.
+            if let Notice::Ended(why) = notice {
+                waiting.close();
+                return Some(why);
             }
+            if matches!(notice, Notice::LetGo) {
+                say(&notice.to_string());
+                waiting.close();
+                return None;
+            }
+            say(&format!("warning: {notice}"));
         }
         None
     })?;

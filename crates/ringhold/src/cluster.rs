@@ -21,6 +21,7 @@ mod join;
 mod leave;
 mod member_loop;
 mod names;
+mod notice;
 mod outlet;
 mod shards;
 mod snapshot;
@@ -49,13 +50,14 @@ use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Instant;
 
 pub(crate) use board::{Board, Keepers};
-pub use board::{Membership, MembershipEnd, Notice, OtherVersion};
+pub use board::{Membership, MembershipEnd, OtherVersion};
 pub(crate) use decisions::{amount, decision_json, number as level_number, words};
 pub use disk::DataDirError;
 pub(crate) use events::{Piece, map_event};
 pub(crate) use inlet::{Basin, Flow, Inlet};
 pub use join::Unreachable;
 pub(crate) use leave::{hand_over, say_farewell};
+pub use notice::Notice;
 pub(crate) use outlet::Outlet;
 pub(crate) use shards::{MemberShards, Stepper};
 pub use snapshot::{ClusterSnapshot, NodeSnapshot};
@@ -96,6 +98,11 @@ pub enum ClusterError {
     },
     /// Nobody of the cluster was found.
     Unreachable(Unreachable),
+    /// This node decides alone by its log, and the other nodes of its cluster say nothing: they may have gone on without it.
+    CutOff {
+        /// Where they were.
+        peers: Vec<String>,
+    },
     /// The cluster has another property than this node was told.
     Differs {
         /// The setting.
@@ -145,6 +152,12 @@ impl fmt::Display for ClusterError {
                 write!(f, "secret-file: {} holds no secret: {source}", path.display())
             }
             Self::Unreachable(error) => error.fmt(f),
+            Self::CutOff { peers } => write!(
+                f,
+                "data-dir: this node decided alone, and the others say nothing, so they may have gone on without it: mend the \
+                 network, or, if they are gone, start it with --join {} --bootstrap",
+                peers.join(",")
+            ),
             Self::Differs { setting, told, has } => write!(
                 f,
                 "{setting}: this node was told {told}, and its cluster has {has}: leave --{setting} out"

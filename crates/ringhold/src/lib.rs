@@ -44,6 +44,7 @@ pub mod memory;
 mod node;
 mod post;
 mod process;
+mod pulse;
 pub mod settings;
 mod shards;
 mod shared;

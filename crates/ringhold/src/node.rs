@@ -33,6 +33,7 @@ use crate::io::listen::{Bound, ListenError, Listener, bind, bind_peer};
 use crate::io::mailbox::{Mail, Mailbox};
 use crate::io::worker_loop::{Speaks, Worker};
 use crate::process;
+use crate::pulse::Pulses;
 use crate::settings::{ListenAddress, MemoryBy, Settings, SettingsError};
 use crate::shards::Shards;
 use crate::shared::Shared;
@@ -423,6 +424,7 @@ fn shared(settings: &Settings, node: NodeState) -> Shared {
         drain: settings.drain,
         io_uring: settings.io_uring,
         workers: settings.threads,
+        pulses: Pulses::new(settings.threads),
         unix_listeners: Default::default(),
         client_id_next: AtomicU64::new(1),
     }

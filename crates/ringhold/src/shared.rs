@@ -7,6 +7,7 @@ use ringhold_node::state::NodeState;
 use ringhold_node::stats::Counter;
 
 use crate::cluster::Board;
+use crate::pulse::Pulses;
 use crate::settings::{Drain, IoUring};
 use crate::shards::Shards;
 
@@ -29,6 +30,8 @@ pub(crate) struct Shared {
     pub(crate) io_uring: IoUring,
     /// The number of workers.
     pub(crate) workers: usize,
+    /// Whether they make progress.
+    pub(crate) pulses: Pulses,
     /// The Unix sockets that are listened on, by protocol: HTTP, RESP, and its cluster view. No other node is told of them.
     pub(crate) unix_listeners: [Vec<String>; 3],
     /// The number that the next connection gets.

@@ -26,7 +26,7 @@ const EVENT_LEN_MAX: usize = 1 << 20;
 #[non_exhaustive]
 pub struct ClusterEvent {
     /// What it is: `node` (one joined, is gone, or was changed), `settings`, `balancer`; of slots `failover`, `hand-over`, `filling`, `filled`, `removed` and `reset` (all copies were lost); `map` after each change;
-    /// `missed`: some are too long ago to be told.
+    /// `missed`: some are too long ago to be told; `notice`: what the node that tells events warns of, by `name` and as a `message`.
     pub kind: String,
     /// The rest, as `GET /v1/cluster/events` tells it: an object. `node`, `from` and `to` are names of nodes in it, and `index` is that of the map.
     pub data: Value,

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::io;
 use std::mem::{Discriminant, discriminant};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,6 +19,7 @@ use ringhold_types::time::Instant;
 use tokio::sync::watch;
 
 use super::events::{Events, Piece};
+use super::notice::Notice;
 use crate::shared::Shared;
 
 /// Why a node is a member of its cluster no longer. It stops serving: what it holds is void.
@@ -98,64 +98,6 @@ impl fmt::Display for OtherVersion {
 
 impl std::error::Error for OtherVersion {}
 
-/// Something about a node's membership that its operator should know.
-#[derive(Clone, Debug)]
-pub enum Notice {
-    /// Somebody at this address wanted to talk as a node and has another secret, or none. It is told at most once in ten
-    /// seconds.
-    WrongSecret {
-        /// The address.
-        address: SocketAddr,
-    },
-    /// A cluster that knows this node's name calls it back, and it does not follow: it has founded a cluster of its own since
-    /// it was started, and holds entries that would be lost. It is told at most once in ten seconds.
-    CalledInVain {
-        /// Where others of that cluster are reached.
-        peers: Vec<String>,
-    },
-    /// The node reaches others, and no other has reached it: it gets no data. It is told once in ten seconds.
-    Unreached {
-        /// Where it has told them to.
-        peer: String,
-    },
-    /// A check of the replication protocol failed on this node's copy of a slot, which was given up: other copies serve the slot, and this one is
-    /// filled again. It is told at most once in ten seconds; `/metrics` counts all.
-    CopyVoided {
-        /// The number of the slot.
-        slot: u16,
-        /// The check, as docs/design/replication.md calls it.
-        check: &'static str,
-    },
-    /// The node at this address and this one cannot talk. It is told at most once in ten seconds.
-    OtherVersion {
-        /// The address.
-        address: SocketAddr,
-        /// Why.
-        versions: OtherVersion,
-    },
-    /// Another member broke a rule of the protocol between nodes; what it said was dropped. It is told at most once in ten seconds.
-    Misbehaved {
-        /// The name of its node.
-        node: String,
-    },
-    /// This node's shards cannot work with the memory that the cluster's settings give them, and keep what they had.
-    MemoryStays {
-        /// Why not.
-        why: String,
-    },
-    /// No majority of the nodes that decide answers this one, for so long that an operator may have to act. It is told at most once
-    /// in ten seconds.
-    Undecided {
-        /// The names of the nodes that decide; none: this node does not know them.
-        voters: Vec<String>,
-    },
-    /// An operator has the cluster do without this node, which holds nothing any more: it is to be stopped. If it is not, the others
-    /// declare it dead after a while, and requests that it has passed on are in doubt.
-    LetGo,
-    /// The node is a member no longer.
-    Ended(Arc<MembershipEnd>),
-}
-
 /// How long a membership lasts.
 #[derive(Debug, Default)]
 enum Life {
@@ -191,13 +133,13 @@ struct Rare {
 
 impl Told {
     /// Notes something; whether it is to be told.
-    fn note(&mut self, now: Instant, notice: Notice) -> bool {
-        let kind = discriminant(&notice);
-        let rare = Rare { kind, next: Some(notice), noted_at: now };
+    fn note(&mut self, now: Instant, notice: &Notice) -> bool {
+        let kind = discriminant(notice);
+        let rare = || Rare { kind, next: Some(notice.clone()), noted_at: now };
         match self.rare.iter_mut().find(|last| last.kind == kind) {
             Some(last) if now.since(last.noted_at) < RARE_EVERY => return false,
-            Some(last) => *last = rare,
-            None => self.rare.push(rare),
+            Some(last) => *last = rare(),
+            None => self.rare.push(rare()),
         }
         true
     }
@@ -214,6 +156,8 @@ pub(crate) struct Keepers {
     pub(crate) voters: Option<Vec<RaftId>>,
     /// Whether this node does.
     pub(crate) is_voter: bool,
+    /// The names of silent nodes whose death is left to an operator; only the leader knows them.
+    pub(crate) undeclared: Vec<String>,
 }
 
 impl Keepers {
@@ -252,6 +196,8 @@ pub(crate) struct Board {
     cut_links: AtomicUsize,
     /// How many copies of slots failed a check and were given up.
     voided_copies: AtomicU64,
+    /// How often another node broke a rule of the protocol.
+    violations: AtomicU64,
     told: Mutex<Told>,
     changed: Condvar,
 }
@@ -264,6 +210,7 @@ impl Default for Board {
             keepers: Mutex::default(),
             cut_links: AtomicUsize::new(0),
             voided_copies: AtomicU64::new(0),
+            violations: AtomicU64::new(0),
             told: Mutex::default(),
             changed: Condvar::new(),
         }
@@ -331,10 +278,28 @@ impl Board {
     }
 
     /// Something has happened that the node's operator should know.
+    #[expect(clippy::needless_pass_by_value, reason = "notices are made for the call")]
     pub(super) fn note(&self, now: Instant, notice: Notice) {
-        if self.told.lock().note(now, notice) {
+        if self.told.lock().note(now, &notice) {
+            self.events.lock().add_notice(&notice);
             self.changed.notify_all();
         }
+    }
+
+    /// The events of the notices after the first `seen`, which becomes the number of all that there were.
+    pub(crate) fn notices_after(&self, seen: &mut u64) -> String {
+        self.events.lock().notices_after(seen)
+    }
+
+    /// The node of this name broke a rule of the protocol.
+    pub(super) fn note_violation(&self, now: Instant, node: String) {
+        self.violations.fetch_add(1, Ordering::Relaxed);
+        self.note(now, Notice::Misbehaved { node });
+    }
+
+    /// How often that happened since this node started.
+    pub(crate) fn violations(&self) -> u64 {
+        self.violations.load(Ordering::Relaxed)
     }
 
     /// Says how many nodes are reached only through a third.
@@ -420,13 +385,20 @@ mod tests {
         let slot = |number| Slot::new(number).expect("a slot");
         board.note_voided(start, slot(7), "A1");
         board.note_voided(start.after(RARE_EVERY / 2), slot(8), "A4");
-        board.note(start, Notice::Misbehaved { node: "b".to_owned() });
+        board.note_violation(start, "b".to_owned());
         let told = || board.await_notice();
         assert!(matches!(told(), Some(Notice::CopyVoided { slot: 7, check: "A1" })));
         assert!(matches!(told(), Some(Notice::Misbehaved { .. })), "another kind is told as well");
         board.note_voided(start.after(RARE_EVERY), slot(9), "A5");
         assert!(matches!(told(), Some(Notice::CopyVoided { slot: 9, check: "A5" })));
-        assert_eq!(board.voided_copies(), 3);
+        assert_eq!((board.voided_copies(), board.violations()), (3, 1));
+        let mut seen = 1;
+        let events = board.notices_after(&mut seen);
+        assert_eq!((events.matches("event: notice\n").count(), seen), (2, 3), "{events}");
+        assert!(
+            events.contains(r#""name":"misbehaved""#) && events.contains("slot 9 failed"),
+            "{events}"
+        );
         board.stop();
         assert!(told().is_none(), "the one between is not told");
     }

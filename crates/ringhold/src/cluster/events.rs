@@ -3,7 +3,7 @@
 //! The events of one map are a *batch*, written as `text/event-stream` (WHATWG HTML, "Server-sent events"). The last of them
 //! is the map itself, and it alone has an id: the map's index. So who lost its connection in the middle of a batch is told all
 //! of it again, and nobody misses any. Batches are kept until newer ones need their room, [`KEPT_LEN`] bytes together; there is
-//! nothing for each reader.
+//! nothing for each reader. Between batches stand this node's own notices, which no other node tells, and which have no id.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,12 +13,15 @@ use ringhold_cluster::node::NodeRecord;
 use ringhold_types::id::{Member, NodeId};
 use serde_json::{Value, json};
 
-use super::{decision_json, settings_json, state_name};
+use super::{Notice, decision_json, settings_json, state_name};
 
 /// The bytes of batches that are kept: with less than one kilobyte each, those of some thousand maps.
 const KEPT_LEN: usize = 1 << 20;
 /// A reader is handed whole batches until they have so many bytes.
 const TOLD_LEN: usize = 64 * 1024;
+
+/// The most notices that are kept; each kind comes once in ten seconds at most.
+const NOTICES_MAX: usize = 64;
 
 /// The latest events.
 #[derive(Debug, Default)]
@@ -28,6 +31,10 @@ pub(crate) struct Events {
     len: usize,
     /// The index of the map before the oldest batch.
     since: u64,
+    /// The latest notices, as events.
+    notices: VecDeque<String>,
+    /// How many there were.
+    notice_count: u64,
 }
 
 #[derive(Debug)]
@@ -61,6 +68,28 @@ impl Events {
             self.len -= oldest.text.len();
             self.since = oldest.idx;
         }
+    }
+
+    /// Adds a notice of this node.
+    pub(super) fn add_notice(&mut self, notice: &Notice) {
+        let mut text = String::new();
+        write(
+            &mut text,
+            "notice",
+            &json!({ "name": notice.name(), "message": notice.to_string() }),
+        );
+        if self.notices.len() == NOTICES_MAX {
+            self.notices.pop_front();
+        }
+        self.notices.push_back(text);
+        self.notice_count += 1;
+    }
+
+    /// The notices after the first `seen`, as far as they are kept; `seen` becomes the number of all.
+    pub(super) fn notices_after(&self, seen: &mut u64) -> String {
+        let new = self.notice_count.saturating_sub(std::mem::replace(seen, self.notice_count));
+        let old = self.notices.len().saturating_sub(usize::try_from(new).unwrap_or(usize::MAX));
+        self.notices.range(old..).map(String::as_str).collect()
     }
 
     /// The batches that follow the map of index `after`, as many as are handed out at once. Who has missed some is told so.

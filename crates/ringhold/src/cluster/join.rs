@@ -95,6 +95,37 @@ pub(super) fn find(
     }
 }
 
+/// As [`find`], of a node that decides alone by its log; `None`: none of the `others` can have gone on without it, since at their
+/// addresses nothing listens, or a process is starting.
+///
+/// # Errors
+///
+/// [`Unreachable`]: until `deadline` somebody has said nothing.
+pub(super) fn find_unless_gone(
+    others: &[String],
+    (own, secret): (SocketAddr, &Secret),
+    deadline: Instant,
+) -> Result<Option<Found>, Unreachable> {
+    let mut clock = Clock::start();
+    loop {
+        let round = Round::ask(others, (own, secret));
+        if let Some(map) = round.map {
+            return Ok(Some(Found { map, seeds: round.seeds }));
+        }
+        let errors = round.tried.iter().map(|(_, error)| error.kind());
+        let refused = errors.filter(|kind| *kind == io::ErrorKind::ConnectionRefused);
+        let starting = round.others.iter().filter(|it| matches!(it, Presence::Starting { .. }));
+        if refused.count() + starting.count() == round.tried.len() {
+            return Ok(None);
+        }
+        let unreachable = Unreachable { tried: round.tried };
+        if unreachable.is_final() || clock.now().instant >= deadline {
+            return Err(unreachable);
+        }
+        std::thread::park_timeout(PAUSE);
+    }
+}
+
 /// As [`find`], of a node that may found the cluster when none of those at `join` has one; `None`: it is to do so. What it
 /// is about to do is said by the `doorkeeper` until it has.
 ///

@@ -20,11 +20,12 @@ use ringhold_types::id::Member;
 use ringhold_types::time::{Instant, Now};
 
 use super::allowance::Allowance;
-use super::board::{Keepers, MembershipEnd, Notice, OtherVersion};
+use super::board::{Keepers, MembershipEnd, OtherVersion};
 use super::connections::{BELL, Change, Connections};
 use super::disk::{DataDir, Writer};
 use super::leave::is_let_go;
 use super::names::Names;
+use super::notice::Notice;
 use super::shards::MemberShards;
 use super::surveyor::Surveyor;
 use crate::clock::Clock;
@@ -42,8 +43,10 @@ const BACKLOG_MAX: usize = 1 << 20;
 /// Who reaches another node and is not reached by any for so long has announced a wrong address.
 const UNREACHED_MAX: Duration = Duration::from_secs(3);
 
-/// Without an answer from a majority for so long the operator is told: the death of one node is over sooner.
-const UNDECIDED_MAX: Duration = Duration::from_secs(5);
+/// Without an answer from a majority, or without a voter, for so long the operator is told: the death of one node is over sooner.
+const TROUBLE_MAX: Duration = Duration::from_secs(5);
+/// Of a slot's clock that is further ahead of the node's the operator is told (docs/design/replication.md, section 6.6).
+const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);
 
 /// Whether other nodes have reached this one, at the address that it announced.
 #[derive(Clone, Copy, Debug)]
@@ -84,6 +87,8 @@ pub(super) struct MemberLoop {
     reach: Reach,
     /// Since when no majority of the nodes that decide answers.
     undecided_since: Option<Instant>,
+    /// Since when one of them is dead.
+    voters_missing_since: Option<Instant>,
     is_ended: Arc<AtomicBool>,
     /// How many connections were given to workers.
     lends: usize,
@@ -131,6 +136,7 @@ impl MemberLoop {
             may_follow: begin.may_follow,
             reach: Reach::Unknown,
             undecided_since: None,
+            voters_missing_since: None,
             is_ended: begin.is_ended,
             lends: 0,
         };
@@ -153,6 +159,7 @@ impl MemberLoop {
     }
 
     fn turn(&mut self, events: &mut Events) -> Result<(), MembershipEnd> {
+        self.await_workers();
         let due = self.next_tick.min(self.next_transfer);
         let wait = match self.connections.has_more() {
             true => Duration::ZERO,
@@ -251,21 +258,49 @@ impl MemberLoop {
                 }
             }
         }
-        let core = self.participant.core();
-        let voters = core.log().map(|log| log.membership().voters.clone());
-        let is_voter = core.is_voter();
-        let (leader, is_led) = (core.leader(), core.is_led(now.instant));
-        let keepers = Keepers { leader, is_led, voters, is_voter };
-        let is_undecided = core.me().is_some() && !is_led;
-        self.undecided_since = is_undecided.then(|| self.undecided_since.unwrap_or(now.instant));
-        if self.undecided_since.is_some_and(|since| now.instant.since(since) >= UNDECIDED_MAX) {
-            let voters = keepers.voter_names(core.map());
-            self.shared.board.note(now.instant, Notice::Undecided { voters });
+        self.tell_board(now.instant);
+    }
+
+    /// Says who keeps the metadata, and what the operator should know of it.
+    fn tell_board(&mut self, now: Instant) {
+        let (core, board) = (self.participant.core(), &self.shared.board);
+        let map = core.map();
+        let name = |member: &Member| Some(map.node(member.node)?.name.to_string());
+        let keepers = Keepers {
+            leader: core.leader(),
+            is_led: core.is_led(now),
+            voters: core.log().map(|log| log.membership().voters.clone()),
+            is_voter: core.is_voter(),
+            undeclared: core.undeclared().iter().filter_map(name).collect(),
+        };
+        if has_lasted(&mut self.undecided_since, now, core.me().is_some() && !keepers.is_led) {
+            board.note(now, Notice::Undecided { voters: keepers.voter_names(map) });
         }
-        self.shared.board.set_keepers(keepers);
-        self.shared.board.set_cut_links(self.participant.cut_links());
-        if self.shared.board.view().is_some_and(|view| is_let_go(&view, is_voter)) {
-            self.shared.board.note(now.instant, Notice::LetGo);
+        let count = keepers.missing_voters(map).filter(|_| keepers.is_voter).unwrap_or(0);
+        if has_lasted(&mut self.voters_missing_since, now, count > 0) {
+            board.note(now, Notice::MissingVoters { count });
+        }
+        if !keepers.undeclared.is_empty() {
+            board.note(now, Notice::Undeclared { nodes: keepers.undeclared.clone() });
+        }
+        if self.participant.clock_offset() > CLOCK_OFFSET_MAX {
+            board.note(now, Notice::ClockBehind { by: self.participant.clock_offset() });
+        }
+        board.set_keepers(keepers);
+        board.set_cut_links(self.participant.cut_links());
+        if board.view().is_some_and(|view| is_let_go(&view, core.is_voter())) {
+            board.note(now, Notice::LetGo);
+        }
+    }
+
+    /// Stands still while a worker does, as the whole process might: others must not count on a node that leaves their messages
+    /// unread, or its clients unanswered (docs/design/replication.md, section 6.5).
+    fn await_workers(&mut self) {
+        while !self.shards.is_alone() && !self.is_ended.load(Ordering::Acquire) {
+            let now = self.clock.now().instant;
+            let Some(worker) = self.shared.pulses.hung(now) else { return };
+            self.shared.board.note(now, Notice::WorkerHangs { worker });
+            std::thread::park_timeout(TICK);
         }
     }
 
@@ -285,6 +320,19 @@ impl MemberLoop {
             self.allowance.owe(self.participant.overdrawn());
         }
         self.next_transfer = now.instant.after(self.allowance.wait());
+    }
+
+    fn note_violation(&self, now: Instant, from: Sender) {
+        let mut nodes = self.participant.core().map().nodes();
+        let culprit = nodes.find(|(node, record)| match from {
+            Sender::Member(member) => member.node == *node,
+            Sender::Voter(id) => id.0 == record.announced.raft_id,
+            // Who is no member may not know yet that this node is one.
+            Sender::Stranger(_) => false,
+        });
+        if let Some((_, record)) = culprit {
+            self.shared.board.note_violation(now, record.name.to_string());
+        }
     }
 
     fn note_unreached(&self, now: Instant) {
@@ -375,20 +423,14 @@ impl MemberLoop {
                 }
                 self.shared.board.note(now.instant, Notice::CalledInVain { peers });
             }
-            Output::Misbehaved { from: Sender::Member(member) } => {
-                if let Some(record) = self.participant.core().map().node(member.node) {
-                    let node = record.name.to_string();
-                    self.shared.board.note(now.instant, Notice::Misbehaved { node });
-                }
-            }
+            Output::Misbehaved { from } => self.note_violation(now.instant, from),
             Output::OtherVersion { connection, version } => {
                 if let Some(address) = self.connections.address_of(connection) {
                     let versions = OtherVersion { theirs: version };
                     self.shared.board.note(now.instant, Notice::OtherVersion { address, versions });
                 }
             }
-            // Who is no member may not know yet that this node is one.
-            Output::Called { .. } | Output::Misbehaved { .. } => {}
+            Output::Called { .. } => {}
             Output::NameTaken => {
                 let name = self.shared.node.name.clone();
                 return Err(MembershipEnd::NameTaken { name });
@@ -422,4 +464,10 @@ impl MemberLoop {
             None => self.connections.fail(connection),
         }
     }
+}
+
+/// Whether something is so, and has been for [`TROUBLE_MAX`]; `since` keeps when it began.
+fn has_lasted(since: &mut Option<Instant>, now: Instant, is_so: bool) -> bool {
+    *since = is_so.then(|| since.unwrap_or(now));
+    since.is_some_and(|since| now.since(since) >= TROUBLE_MAX)
 }

@@ -18,7 +18,7 @@ use ringhold_store::shard::Probe;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 
-use super::board::Notice;
+use super::notice::Notice;
 use crate::shards::Shards;
 use crate::shared::Shared;
 

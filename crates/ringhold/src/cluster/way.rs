@@ -4,6 +4,7 @@
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
+use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::disk::Recovered;
 use ringhold_node::secret::Secret;
 use ringhold_types::time::Instant;
@@ -65,22 +66,11 @@ impl Here<'_> {
         settings: &Settings,
         recovered: Option<&Recovered>,
     ) -> Result<Way, ClusterError> {
+        if let Some(recovered) = recovered.filter(|recovered| recovered.map.is_some()) {
+            return self.look_with_log(settings, &MetaLog::rehearse(recovered));
+        }
         let at = (self.peer, self.secret);
         if settings.join.is_empty() {
-            if let Some(own) = recovered.and_then(|recovered| recovered.map.as_ref()) {
-                // They may have gone on without this node. If they say nothing it goes on by what it has.
-                let others = own.nodes().filter(|(_, record)| record.is_alive);
-                let others = others.filter(|(_, record)| record.name.as_str() != settings.node);
-                let peers = others.filter_map(|(_, record)| record.announced.peer.0.first());
-                let peers: Vec<String> = peers.take(ASKED_MAX).map(ToString::to_string).collect();
-                if peers.is_empty() {
-                    return Ok(Way::default());
-                }
-                let doorkeeper = Some(self.keep_door(HAS_MAP)?);
-                doorkeeper.iter().for_each(|doorkeeper| doorkeeper.set_candidate(true));
-                let found = join::find(&peers, at, Instant(0)).ok();
-                return Ok(Way { found, doorkeeper, is_called: false });
-            }
             if recovered.is_some() || !is_known_place(settings) {
                 return Ok(Way::default());
             }
@@ -94,25 +84,45 @@ impl Here<'_> {
         }
         let may_found =
             settings.alone == Alone::Founds && settings.duty == Duty::Data && recovered.is_none();
-        let is_known = recovered.is_some_and(|recovered| recovered.map.is_some());
-        let rank = match (may_found, is_known) {
-            (true, _) => random_u128().map_err(ClusterError::System)?,
-            (false, true) => HAS_MAP,
-            (false, false) => u128::MAX,
-        };
+        let rank = if may_found { random_u128().map_err(ClusterError::System)? } else { u128::MAX };
         let doorkeeper = self.keep_door(rank)?;
-        doorkeeper.set_candidate(is_known);
-        // Who has the map needs nobody to tell it: the whole cluster may be starting.
-        let until = if is_known { Instant(0) } else { self.deadline };
         let found = if may_found {
-            join::find_or_found(&settings.join, at, &doorkeeper, until)
+            join::find_or_found(&settings.join, at, &doorkeeper, self.deadline)
         } else {
-            join::find(&settings.join, at, until).map(Some)
+            join::find(&settings.join, at, self.deadline).map(Some)
         };
-        let found = match found {
-            Err(error) if is_known && !error.is_final() => None,
-            found => found.map_err(ClusterError::Unreachable)?,
+        let found = found.map_err(ClusterError::Unreachable)?;
+        Ok(Way { found, doorkeeper: Some(doorkeeper), is_called: false })
+    }
+
+    /// The way of a node that has the map. Others may have gone on without it; if they say nothing it goes on by what it has, since the
+    /// whole cluster may be starting. But not one that decides alone: it would be a second cluster beside theirs.
+    fn look_with_log(&self, settings: &Settings, log: &MetaLog) -> Result<Way, ClusterError> {
+        let at = (self.peer, self.secret);
+        let others = log.map().nodes().filter(|(_, record)| record.is_alive);
+        let others = others.filter(|(_, record)| record.name.as_str() != settings.node);
+        let peers = others.filter_map(|(_, record)| record.announced.peer.0.first());
+        let peers: Vec<String> = peers.take(ASKED_MAX).map(ToString::to_string).collect();
+        if peers.is_empty() && settings.join.is_empty() {
+            return Ok(Way::default());
+        }
+        let doorkeeper = self.keep_door(HAS_MAP)?;
+        doorkeeper.set_candidate(true);
+        let mut found = match join::find(&settings.join, at, Instant(0)) {
+            Err(error) if error.is_final() => return Err(ClusterError::Unreachable(error)),
+            found => found.ok(),
         };
+        if found.is_none() && log.is_leader() && settings.alone == Alone::Waits {
+            found = join::find_unless_gone(&peers, at, self.deadline).map_err(|error| {
+                if error.is_final() {
+                    ClusterError::Unreachable(error)
+                } else {
+                    ClusterError::CutOff { peers }
+                }
+            })?;
+        } else if settings.join.is_empty() {
+            found = join::find(&peers, at, Instant(0)).ok();
+        }
         Ok(Way { found, doorkeeper: Some(doorkeeper), is_called: false })
     }
 }

@@ -39,7 +39,10 @@ impl State {
         };
         // One piece waits beside the one that is being sent: who reads slowly is told more when it has taken that.
         let (sender, receiver) = mpsc::channel(1);
-        drop(tokio::spawn(Arc::clone(self).tell(begin, sender)));
+        let mut notices = 0;
+        // Those of before may be over.
+        self.shared.board.notices_after(&mut notices);
+        drop(tokio::spawn(Arc::clone(self).tell(begin, notices, sender)));
         let mut reply = Reply::new(Answer::streamed(receiver));
         let headers = reply.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/event-stream"));
@@ -47,8 +50,8 @@ impl State {
         reply
     }
 
-    /// Tells events until the reader is gone or the node stops.
-    async fn tell(self: Arc<Self>, begin: Piece, sender: mpsc::Sender<Bytes>) {
+    /// Tells events until the reader is gone or the node stops; of notices those after the first `notices`.
+    async fn tell(self: Arc<Self>, begin: Piece, mut notices: u64, sender: mpsc::Sender<Bytes>) {
         let mut told = begin;
         loop {
             if !told.text.is_empty() && sender.send(Bytes::from(told.text)).await.is_err() {
@@ -56,18 +59,29 @@ impl State {
             }
             told = self.shared.board.events_after(told.idx);
             if told.text.is_empty() {
-                let Some(beat) = self.await_event(told.idx, &sender).await else { return };
+                let Some(beat) = self.await_event(told.idx, &mut notices, &sender).await else {
+                    return;
+                };
                 told.text = beat;
             }
         }
     }
 
-    /// Waits for a map after that of index `idx`, but not for long: what is to be sent then. `None`: nothing any more.
-    async fn await_event(&self, idx: u64, sender: &mpsc::Sender<Bytes>) -> Option<String> {
+    /// Waits for a map after that of index `idx`, or a notice, but not for long: what is to be sent then. `None`: nothing any more.
+    async fn await_event(
+        &self,
+        idx: u64,
+        notices: &mut u64,
+        sender: &mpsc::Sender<Bytes>,
+    ) -> Option<String> {
         // Who sends nothing for too long is taken for gone.
         let most = self.shared.idle_timeout().map_or(BEAT_PERIOD, |idle| idle / 3);
         let over = Instant::now() + most.min(BEAT_PERIOD);
         while !self.shared.node.process.is_draining.load(Relaxed) && !sender.is_closed() {
+            let text = self.shared.board.notices_after(notices);
+            if !text.is_empty() {
+                return Some(text);
+            }
             let step = over.min(Instant::now() + WAIT_STEP);
             if timeout_at(step, self.shared.board.await_newer(idx)).await.is_ok() {
                 return Some(String::new());

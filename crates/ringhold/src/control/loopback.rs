@@ -169,6 +169,8 @@ impl Loopback {
                 Mail::Lost { to } => self.tell_all(|session| session.lost(to)),
                 // Workers read those.
                 Mail::Inlet(_) => {}
+                #[cfg(test)]
+                Mail::Hang(_) => {}
                 Mail::Retry | Mail::CloseListeners | Mail::Drain => self.tell_all(|_| true),
             }
         }

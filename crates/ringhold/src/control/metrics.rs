@@ -27,8 +27,10 @@ struct Figures<'s> {
     cluster: Option<(NodeCounts, SlotCounts)>,
     /// `None`: the node does not know who votes.
     missing_voters: Option<usize>,
+    undeclared: usize,
     cut_links: usize,
     voided_copies: u64,
+    violations: u64,
 }
 
 /// A family of metrics: its name without `ringhold_`, its type, what it is, and its samples with their labels.
@@ -76,8 +78,11 @@ families! {
     counter "cluster_slot_resets" "Slots that lost all copies and began anew, empty." |f| f.of_slots(|slots| slots.resets);
     gauge "cluster_missing_voters" "Dead nodes among those that decide; only these nodes tell." |f|
         f.missing_voters.iter().map(|count| ("", *count as u64)).collect();
+    gauge "cluster_undeclared_nodes" "Silent nodes whose death is left to an operator; only the metadata leader counts them." |f|
+        vec![("", f.undeclared as u64)];
     gauge "cluster_cut_links" "Nodes that this one reaches only through a third." |f| vec![("", f.cut_links as u64)];
     counter "voided_copies" "Copies of slots that failed a check and were given up." |f| vec![("", f.voided_copies)];
+    counter "peer_violations" "Messages of other nodes that broke a rule of the protocol." |f| vec![("", f.violations)];
 }
 
 impl Figures<'_> {
@@ -101,6 +106,7 @@ impl Figures<'_> {
 pub(super) fn text(shared: &Shared, now: Now) -> String {
     let view = shared.board.view();
     let map = view.as_ref().map(|view| &*view.map);
+    let keepers = shared.board.keepers();
     let mut figures = Figures {
         node: &shared.node,
         now,
@@ -109,9 +115,11 @@ pub(super) fn text(shared: &Shared, now: Now) -> String {
         removed: Removed::default(),
         shards: shared.shards.count(),
         cluster: map.map(|map| (NodeCounts::of(map), SlotCounts::of(map))),
-        missing_voters: map.and_then(|map| shared.board.keepers().missing_voters(map)),
+        missing_voters: map.and_then(|map| keepers.missing_voters(map)),
+        undeclared: keepers.undeclared.len(),
         cut_links: shared.board.cut_links(),
         voided_copies: shared.board.voided_copies(),
+        violations: shared.board.violations(),
     };
     Access::each(&shared.shards).read_each(|cell| {
         let stats = cell.shard().stats();

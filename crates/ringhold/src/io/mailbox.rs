@@ -41,6 +41,9 @@ pub(crate) enum Mail {
         /// The member.
         to: Member,
     },
+    /// Stand still until the sender is dropped.
+    #[cfg(test)]
+    Hang(std::sync::mpsc::Receiver<()>),
 }
 
 /// The letters that wait for one worker, and the bell.

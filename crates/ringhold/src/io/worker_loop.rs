@@ -208,6 +208,7 @@ impl Worker {
                 assert!(is_later(&error), "the event queue works: {error}");
             }
             let now = self.clock.now();
+            self.shared.pulses.begin(self.idx, now.instant);
             if self.kept_since.is_some_and(|since| {
                 is_idle && events.is_empty() || now.instant.since(since) >= KEPT_MAX
             }) {
@@ -231,6 +232,7 @@ impl Worker {
             if shards.is_routed() && (!self.partly.is_empty() || shards.post.is_due()) {
                 self.kept_since.get_or_insert(now.instant);
             }
+            self.shared.pulses.end(self.idx);
             if self.is_draining && self.connections.count() == 0 {
                 return self.mailbox.close();
             }
@@ -291,6 +293,8 @@ impl Worker {
                 Mail::Request { from, frame } => self.take_request(from, &frame, now),
                 Mail::Unsent { ticket } => self.was_not_sent(ticket),
                 Mail::Lost { to } => self.lose(to),
+                #[cfg(test)]
+                Mail::Hang(held) => held.iter().for_each(drop),
             }
         }
     }

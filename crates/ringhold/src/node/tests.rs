@@ -79,3 +79,35 @@ fn a_worker_allocates_nothing_for_a_get_or_a_set_in_place() {
         }
     }
 }
+
+/// Its other threads live, and would go on answering heartbeats.
+#[test]
+fn a_node_whose_worker_hangs_loses_its_slots_and_says_why() {
+    let start = |name: &str, join: Option<&Node>| {
+        let mut settings = Settings::defaults(128 << 20, 1, name);
+        let free = ListenAddress::loopback(0);
+        (settings.http, settings.resp, settings.resp_cluster) =
+            (vec![free.clone()], vec![], vec![]);
+        settings.peer = free;
+        settings.join = join.iter().map(|node| node.peer().to_string()).collect();
+        Node::start(&settings).expect("it starts")
+    };
+    let first = start("a", None);
+    let second = start("b", Some(&first));
+    let await_second = |is_it: fn(usize) -> bool| {
+        let begin = crate::clock::boot_time();
+        while !is_it(first.cluster().nodes[1].primaries) {
+            assert!(crate::clock::boot_time().since(begin) < Duration::from_secs(60));
+            std::thread::park_timeout(Duration::from_millis(5));
+        }
+    };
+    await_second(|primaries| primaries > 8000);
+    let (hold, held) = std::sync::mpsc::sync_channel::<()>(0);
+    second.mailboxes[0].put(Mail::Hang(held));
+    await_second(|primaries| primaries == 0);
+    let membership = second.membership();
+    let is_told = |notice| matches!(notice, cluster::Notice::WorkerHangs { worker: 0 });
+    assert!(std::iter::from_fn(|| membership.next()).any(is_told));
+    drop(hold);
+    await_second(|primaries| primaries > 8000);
+}

@@ -1,6 +1,6 @@
 //! Several nodes in one process, over real sockets.
 
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -89,6 +89,32 @@ fn a_node_comes_back_with_its_name_and_finds_its_cluster_in_its_directory() {
         });
         node.abandon();
     }
+    std::fs::remove_dir_all(folder).expect("it was there");
+}
+
+/// The other one may have been told to take over, behind a cut link.
+#[test]
+fn who_decided_alone_does_not_start_again_while_the_other_node_says_nothing() {
+    let folder = std::env::temp_dir().join(format!("ringhold-cut-off-{}", std::process::id()));
+    let settings = Settings { data_dir: Some(folder.clone()), ..named("a", &[]) };
+    let first = Node::start(&settings).expect("it starts");
+    let second = start("b", &[&first]);
+    await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
+    let peer = second.peer();
+    first.abandon();
+    second.abandon();
+    let mute = TcpListener::bind(peer).expect("its port is free");
+    let told = Settings { join: vec![peer.to_string()], alone: Alone::Founds, ..settings.clone() };
+    std::thread::scope(|scope| {
+        let starting = scope.spawn(|| Node::start(&settings));
+        mute.incoming().take(5).for_each(drop);
+        assert!(!starting.is_finished());
+        drop(mute);
+        let node = starting.join().expect("it does not panic");
+        node.expect("nobody is there any more").abandon();
+    });
+    let _mute = TcpListener::bind(peer).expect("its port is free");
+    Node::start(&told).expect("its operator knows better").abandon();
     std::fs::remove_dir_all(folder).expect("it was there");
 }
 
@@ -206,6 +232,9 @@ fn who_watches_is_told_what_happens_and_goes_on_where_it_was() {
     let mut again = watch(&format!("Last-Event-ID: {id}\r\n"));
     let told = piece(&mut again);
     assert!(told.starts_with(joined), "{told}");
+    start_with_secret("watched", "a secret that nobody else has", &[&first])
+        .expect_err("a stranger");
+    while !piece(&mut client).contains(r#""name":"wrong-secret"}"#) {}
     await_all(&[&first, &second], "two copies", |seen| replicated(seen, 2));
     let mut client = Client::connect(&first.http()[0]);
     let (status, _, plan) = send(&mut client, "POST /v1/cluster/rebalance?dry_run=true", "", "");
