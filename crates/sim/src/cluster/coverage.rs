@@ -1,7 +1,7 @@
 //! What has to happen in the cluster's runs, and in which share of them: seeds of full length, some dozens of them.
 //!
-//! `map.…` are the commands of the metadata log, `fence.…`, `accusation.…`, `removal.…`, `death.…`, `room.…`, `lead.…` and `detour.…` arms of the protocol
-//! ([`ringhold_cluster::marks`]), `own.…` the faults of [`super::faults`].
+//! `map.…` are the commands of the metadata log, `fence.…`, `accusation.…`, `removal.…`, `death.…`, `room.…`, `lead.…`, `session.…` and `detour.…` arms of the protocol
+//! ([`ringhold_cluster::marks`]), `fault.…` the simulator's faults, `own.…` those of [`super::faults`].
 
 use crate::coverage::{Minimum, minimum, rare};
 
@@ -29,6 +29,21 @@ pub const MINIMUMS: &[Minimum] = &[
     minimum("cluster.lease-lost", 25),
     minimum("cluster.shard-behind", 25),
     minimum("cluster.name-taken", 5),
+    minimum("fault.kill", 20),
+    minimum("fault.vanish", 20),
+    minimum("fault.pause", 20),
+    minimum("fault.pause-within-step", 20),
+    minimum("fault.cut-one-way", 20),
+    minimum("fault.cut-both-ways", 20),
+    minimum("fault.isolate", 20),
+    minimum("fault.deaf", 20),
+    minimum("fault.mute", 20),
+    minimum("fault.reset", 20),
+    minimum("fault.slow", 20),
+    minimum("fault.clock-rate", 20),
+    minimum("fault.wall-jump", 20),
+    minimum("fault.late-ticks", 20),
+    minimum("fault.disk-slow", 20),
     minimum("own.deaf-then-dead", 10),
     minimum("own.cut-off-then-dead", 5),
     minimum("own.accuser-then-dead", 3),
@@ -71,7 +86,10 @@ pub const MINIMUMS: &[Minimum] = &[
     minimum("accusation.of-dead", 25),
     minimum("accusation.of-unheard", 40),
     minimum("accusation.of-refused", 25),
-    minimum("accusation.held", 80),
+    minimum("accusation.held", 40),
+    minimum("accusation.held-of-leader", 70),
+    minimum("accusation.held-after-election", 70),
+    rare("accusation.without-witness", 1000),
     minimum("accusation.seconded", 50),
     minimum("accusation.won", 50),
     minimum("accusation.lost", 5),
@@ -83,6 +101,7 @@ pub const MINIMUMS: &[Minimum] = &[
     rare("removal.gave-up", 2000),
     minimum("removal.slow", 5),
     minimum("removal.planned", 50),
+    minimum("session.reconnected", 60),
     minimum("lead.abdicates", 20),
     minimum("detour.taken", 40),
     minimum("detour.dead-end", 10),
