@@ -15,7 +15,7 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 /// Between two looks.
 const LOOK_PERIOD: Duration = Duration::from_millis(10);
 /// The slots of a cluster.
-const SLOTS: u64 = 16_384;
+pub(crate) const SLOTS: u64 = 16_384;
 /// The most lines of a node that nobody has read yet.
 const LINES_MAX: usize = 4096;
 
@@ -26,7 +26,9 @@ pub(crate) struct Server {
     process: Child,
     lines: Receiver<String>,
     pub(crate) http: String,
-    peer: String,
+    pub(crate) resp: String,
+    pub(crate) resp_cluster: String,
+    pub(crate) peer: String,
 }
 
 impl Drop for Server {
@@ -38,7 +40,7 @@ impl Drop for Server {
 
 impl Server {
     /// Starts a node at ports that the system chooses.
-    fn start(name: &str, flags: &[&str]) -> Self {
+    pub(crate) fn start(name: &str, flags: &[&str]) -> Self {
         let any = "127.0.0.1:0".to_owned();
         let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
         Self::try_start(name, flags, [&any, &any]).unwrap_or_else(|lines| panic!("{lines}"))
@@ -68,13 +70,18 @@ impl Server {
             })
             .unwrap();
         let (name, http, peer) = (name.to_owned(), String::new(), String::new());
-        let mut server = Self { name, flags, process, lines, http, peer };
+        let (resp, resp_cluster) = (String::new(), String::new());
+        let mut server = Self { name, flags, process, lines, http, resp, resp_cluster, peer };
         let mut before = String::new();
         while server.peer.is_empty() {
             let Ok(line) = server.lines.recv_timeout(DEADLINE) else { return Err(before) };
             let mut words = line.split_whitespace();
             match words.next() {
                 Some("HTTP") => server.http = words.next().unwrap().to_owned(),
+                Some("RESP") => server.resp = words.next().unwrap().to_owned(),
+                Some(address) if line.ends_with("Redis Cluster") => {
+                    address.clone_into(&mut server.resp_cluster);
+                }
                 Some("peer") => server.peer = words.next().unwrap().to_owned(),
                 _ => before = format!("{before}{line}\n"),
             }
@@ -83,7 +90,7 @@ impl Server {
     }
 
     /// Starts it again by the same command, as a supervisor does: until it runs.
-    fn start_again(&mut self) {
+    pub(crate) fn start_again(&mut self) {
         let start = now();
         drop(self.process.kill());
         drop(self.process.wait());
@@ -95,9 +102,19 @@ impl Server {
         }
     }
 
-    fn signal(&self, signal: Signal) {
+    pub(crate) fn signal(&self, signal: Signal) {
         let pid = Pid::from_raw(i32::try_from(self.process.id()).unwrap()).unwrap();
         kill_process(pid, signal).unwrap();
+    }
+
+    /// Waits until its process has ended, and kills it when that takes too long: its exit code, and what it said since it was last heard.
+    pub(crate) fn await_end(&mut self) -> (Option<i32>, String) {
+        let start = now();
+        while self.process.try_wait().unwrap().is_none() && is_in_time(start) {
+            std::thread::park_timeout(LOOK_PERIOD);
+        }
+        drop(self.process.kill());
+        (self.process.wait().unwrap().code(), self.lines.iter().map(|line| line + "\n").collect())
     }
 
     /// Reads until a line has `word` in it.
@@ -128,7 +145,12 @@ impl Server {
 
     /// Asks until the answer is as `is_it` wants it, and gives its body.
     #[track_caller]
-    fn ask_until(&self, line: &str, body: &str, is_it: impl Fn(u16, &str) -> bool) -> String {
+    pub(crate) fn ask_until(
+        &self,
+        line: &str,
+        body: &str,
+        is_it: impl Fn(u16, &str) -> bool,
+    ) -> String {
         let start = now();
         loop {
             let answer = self.try_ask(line, body);
@@ -142,7 +164,7 @@ impl Server {
 
     /// Waits until the cluster, as this node knows it, is as `is_it` wants it.
     #[track_caller]
-    fn await_cluster(&self, is_it: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) fn await_cluster(&self, is_it: impl Fn(&Value) -> bool) -> Value {
         let is_it = |status, body: &str| {
             status == 200 && serde_json::from_str(body).is_ok_and(|cluster| is_it(&cluster))
         };
@@ -151,7 +173,7 @@ impl Server {
     }
 
     #[track_caller]
-    fn put(&self, key: &str, value: &str) {
+    pub(crate) fn put(&self, key: &str, value: &str) {
         let is_done = |status, _: &str| matches!(status, 200 | 201 | 204);
         self.ask_until(&format!("PUT /v1/keys/{key}"), value, is_done);
     }
@@ -191,7 +213,26 @@ fn living(cluster: &Value) -> usize {
 
 /// Three nodes with two copies of everything, each of which votes.
 pub(crate) fn three() -> [Server; 3] {
-    let a = Server::start("a", &[]);
+    three_with(&[])
+}
+
+/// Three nodes with one copy of everything, a third each: what one of them takes with it is lost.
+pub(crate) fn three_without_backups() -> [Server; 3] {
+    let nodes = three_with(&["--replicas", "1"]);
+    let is_even = |node: &Value| {
+        node["copies"] == node["primaries"] && node["copies"].as_u64() >= Some(SLOTS / 3)
+    };
+    for node in &nodes {
+        node.await_cluster(|cluster| {
+            living(cluster) == 3 && cluster["nodes"].as_array().unwrap().iter().all(is_even)
+        });
+    }
+    nodes
+}
+
+/// Three nodes, of which the first is started with `flags`.
+fn three_with(flags: &[&str]) -> [Server; 3] {
+    let a = Server::start("a", flags);
     let b = Server::start("b", &["--join", &a.peer]);
     let c = Server::start("c", &["--join", &a.peer]);
     a.await_cluster(is_whole);

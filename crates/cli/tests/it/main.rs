@@ -5,6 +5,7 @@
 mod balancer;
 mod cluster;
 mod dev;
+mod drain;
 mod failover;
 mod keys;
 mod memory;
