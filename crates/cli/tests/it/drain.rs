@@ -2,13 +2,18 @@
 //!
 //! The clients here send a request again only when it was answered as not applied: a connection that ends before an answer fails the test.
 
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringhold_blackbox::client::{Answer, Connection, Doors, Protocol, Request};
 use rustix::process::Signal;
+use serde_json::Value;
 
-use crate::cluster::{SLOTS, Server, three_without_backups, until};
+use crate::cluster::{DEADLINE, SLOTS, Server, three, three_without_backups, until};
 use crate::most_of_the_machine;
+use crate::resp::{Resp, is_error};
 
 /// The keys of a client: enough for each node to have some.
 const KEYS: usize = 40;
@@ -98,4 +103,196 @@ fn a_signalled_node_hands_over_the_only_copies_and_no_request_fails() {
     assert_eq!(clients.map(|client| client.is_sent_away), [true, false, false]);
     let cluster = b.await_cluster(|cluster| cluster["nodes"][0]["alive"] == false);
     assert_eq!((&cluster["nodes"][0]["copies"], &cluster["served"]), (&0.into(), &SLOTS.into()));
+}
+
+/// Types of frames (RFC 9113, 6).
+const DATA: u8 = 0;
+const HEADERS: u8 = 1;
+const RST_STREAM: u8 = 3;
+const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
+const WINDOW_UPDATE: u8 = 8;
+/// Their flags.
+const ACK: u8 = 1;
+const END_STREAM: u8 = 1;
+const END_HEADERS: u8 = 4;
+
+/// A client over HTTP/2 that asks for all its keys at once, and goes to another node after a `GOAWAY`.
+struct Streams {
+    name: &'static str,
+    stream: TcpStream,
+    id_next: u32,
+    other: String,
+    is_sent_away: bool,
+}
+
+impl Streams {
+    fn connect(name: &'static str, [first, other]: [&str; 2]) -> Self {
+        let mut stream = TcpStream::connect(first).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        stream.set_nodelay(true).unwrap();
+        stream.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n").unwrap();
+        let other = other.to_owned();
+        let mut client = Self { name, stream, id_next: 1, other, is_sent_away: false };
+        client.send((SETTINGS, 0, 0), &[]);
+        client.send((WINDOW_UPDATE, 0, 0), &(1_u32 << 30).to_be_bytes());
+        client
+    }
+
+    fn send(&mut self, (kind, flags, id): (u8, u8, u32), payload: &[u8]) {
+        let head = [0, 0, u8::try_from(payload.len()).unwrap(), kind, flags];
+        self.stream.write_all(&[&head[..], &id.to_be_bytes(), payload].concat()).unwrap();
+    }
+
+    /// The type, the flags and the stream of the next frame, and its payload.
+    fn receive(&mut self) -> ((u8, u8, u32), Vec<u8>) {
+        let mut head = [0; 9];
+        self.stream.read_exact(&mut head).expect("the connection lasts until all are answered");
+        let [_, high, low, kind, flags, id @ ..] = head;
+        let mut payload = vec![0; usize::from(u16::from_be_bytes([high, low]))];
+        self.stream.read_exact(&mut payload).unwrap();
+        ((kind, flags, u32::from_be_bytes(id)), payload)
+    }
+
+    /// Increments these of its keys; the body of each answer.
+    fn increment(&mut self, keys: &[usize]) -> Vec<(usize, String)> {
+        let mut open = BTreeMap::new();
+        for key in keys {
+            // POST http://localhost, and the path (RFC 7541, 6.1 and 6.2.2).
+            let path = format!("/v1/keys/{}{key}:incr", self.name);
+            let len = [u8::try_from(path.len()).unwrap()];
+            let fields = [b"\x83\x86\x01\x09localhost\x04", &len[..], path.as_bytes()].concat();
+            self.send((HEADERS, END_STREAM | END_HEADERS, self.id_next), &fields);
+            open.insert(self.id_next, (*key, String::new()));
+            self.id_next += 2;
+        }
+        let (mut answers, mut is_last) = (Vec::new(), false);
+        while !open.is_empty() {
+            let ((kind, flags, id), payload) = self.receive();
+            match (kind, flags) {
+                (DATA, _) => open.get_mut(&id).unwrap().1 += str::from_utf8(&payload).unwrap(),
+                (SETTINGS, 0) => self.send((SETTINGS, ACK, 0), &[]),
+                (PING, 0) => self.send((PING, ACK, 0), &payload),
+                (RST_STREAM, _) => panic!("stream {id} was reset: {payload:?}"),
+                (GOAWAY, _) => {
+                    let last = u32::from_be_bytes(payload[..4].try_into().unwrap());
+                    assert!(open.keys().all(|id| *id <= last), "some are left out after {last}");
+                    assert_eq!(payload[4..8], [0; 4], "it is no error");
+                    is_last = true;
+                }
+                _ => {}
+            }
+            if matches!(kind, DATA | HEADERS) && flags & END_STREAM != 0 {
+                answers.extend(open.remove(&id));
+            }
+        }
+        if is_last {
+            *self = Self {
+                is_sent_away: true,
+                ..Self::connect(self.name, [&self.other; 2].map(String::as_str))
+            };
+        }
+        answers
+    }
+}
+
+impl Counter for Streams {
+    fn count(&mut self, number: u64) {
+        let mut keys: Vec<usize> = (0..KEYS).collect();
+        until("all are applied", || {
+            for (key, body) in self.increment(&std::mem::take(&mut keys)) {
+                if body.contains(r#""outcome":"not_applied""#) {
+                    keys.push(key);
+                } else {
+                    assert_eq!(body, number.to_string(), "{}{key}", self.name);
+                }
+            }
+            keys.is_empty().then_some(())
+        });
+    }
+}
+
+#[test]
+fn no_request_over_http2_fails_while_its_node_leaves() {
+    let _alone = most_of_the_machine();
+    let [a, _b, mut c] = three();
+    let mut clients = ["one", "two"].map(|name| Streams::connect(name, [&c.http, &a.http]));
+    count_while_it_leaves(&mut c, &mut clients);
+    assert!(clients.iter().all(|client| client.is_sent_away));
+}
+
+/// A client of Redis Cluster: it follows `MOVED`, and asks who sent it on for `CLUSTER SLOTS`.
+struct Seeker {
+    /// Each with its slot, and where that is believed to be.
+    keys: Vec<(String, u64, String)>,
+    connections: BTreeMap<String, Resp>,
+}
+
+impl Seeker {
+    fn connect(name: &str, address: &str) -> Self {
+        let mut client = Self { keys: Vec::new(), connections: BTreeMap::new() };
+        for idx in 0..KEYS {
+            let slot = client.ask(address, &format!("CLUSTER KEYSLOT {name}{idx}"));
+            client.keys.push((format!("{name}{idx}"), slot.as_u64().unwrap(), String::new()));
+        }
+        client.refresh(address);
+        client
+    }
+
+    fn ask(&mut self, address: &str, command: &str) -> Value {
+        let connection = self.connections.entry(address.to_owned());
+        connection.or_insert_with(|| Resp::connect(address)).ask(command)
+    }
+
+    fn refresh(&mut self, address: &str) {
+        let ranges = self.ask(address, "CLUSTER SLOTS");
+        for (_, slot, home) in &mut self.keys {
+            let has_it =
+                |range: &&Value| (range[0].as_u64()..=range[1].as_u64()).contains(&Some(*slot));
+            let node = &ranges.as_array().unwrap().iter().find(has_it).expect("it is served")[2];
+            *home = format!("{}:{}", node[0].as_str().unwrap(), node[1]);
+        }
+    }
+
+    fn has_keys_at(&self, node: &Server) -> bool {
+        self.keys.iter().any(|(.., home)| *home == node.resp_cluster)
+    }
+}
+
+impl Counter for Seeker {
+    fn count(&mut self, number: u64) {
+        for idx in 0..KEYS {
+            let (key, _, mut address) = self.keys[idx].clone();
+            let reply = until("it is applied", || {
+                let reply = self.ask(&address, &format!("INCR {key}"));
+                if is_error(&reply, "MOVED") {
+                    self.refresh(&address);
+                    reply.as_str()?.rsplit(' ').next()?.clone_into(&mut address);
+                    return None;
+                }
+                (!is_error(&reply, "TRYAGAIN")).then_some(reply)
+            });
+            assert_eq!(reply, number, "{key}");
+        }
+    }
+}
+
+#[test]
+fn no_request_of_a_cluster_client_fails_while_a_node_leaves() {
+    let _alone = most_of_the_machine();
+    let [a, _b, mut c] = three_without_backups();
+    let mut clients = ["one", "two"].map(|name| Seeker::connect(name, &a.resp_cluster));
+    // This one asks next when the node has nothing any more, and lets nobody in.
+    let (mut late, door) = (Seeker::connect("late", &a.resp_cluster), c.resp_cluster.clone());
+    late.count(1);
+    assert!(clients.iter().chain([&late]).all(|client| client.has_keys_at(&c)));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            until("nobody is let in", || TcpStream::connect(&door).err());
+            late.count(2);
+        });
+        count_while_it_leaves(&mut c, &mut clients);
+    });
+    assert!(!clients.iter().chain([&late]).any(|client| client.has_keys_at(&c)));
 }

@@ -9,6 +9,7 @@ mod drain;
 mod failover;
 mod keys;
 mod memory;
+mod resp;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};

@@ -1,0 +1,50 @@
+//! A client's connection over RESP, for tests that ask more than `ringhold_blackbox::client` does.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+use serde_json::Value;
+
+use crate::cluster::DEADLINE;
+
+/// A connection that fails the test when it breaks, or an answer takes too long.
+pub(crate) struct Resp(BufReader<TcpStream>);
+
+impl Resp {
+    #[track_caller]
+    pub(crate) fn connect(address: &str) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(DEADLINE)).unwrap();
+        Self(BufReader::new(stream))
+    }
+
+    /// Sends an inline command, and reads its reply. A status and an error are texts that begin with their sign.
+    #[track_caller]
+    pub(crate) fn ask(&mut self, command: &str) -> Value {
+        self.0.get_mut().write_all(format!("{command}\r\n").as_bytes()).unwrap();
+        self.reply()
+    }
+
+    #[track_caller]
+    fn reply(&mut self) -> Value {
+        let mut line = String::new();
+        self.0.read_line(&mut line).unwrap();
+        let line = line.strip_suffix("\r\n").expect("the connection lasts until the answer");
+        match line.split_at(1) {
+            (":", number) => number.parse::<i64>().unwrap().into(),
+            ("$", "-1") => Value::Null,
+            ("$", len) => {
+                let mut bytes = vec![0; len.parse::<usize>().unwrap() + 2];
+                self.0.read_exact(&mut bytes).unwrap();
+                String::from_utf8_lossy(&bytes[..bytes.len() - 2]).into()
+            }
+            ("*", count) => (0..count.parse().unwrap()).map(|_: usize| self.reply()).collect(),
+            _ => line.into(),
+        }
+    }
+}
+
+/// Whether `reply` is an error of this kind.
+pub(crate) fn is_error(reply: &Value, kind: &str) -> bool {
+    reply.as_str().is_some_and(|text| text.starts_with(&format!("-{kind} ")))
+}
