@@ -322,38 +322,38 @@ fn what_a_cluster_misses_is_told_over_each_protocol() {
     first.stop();
 }
 
-/// Writes growing numbers under one key through the nodes whose addresses it is told, and reads each back; how many.
-fn write_until(is_over: &AtomicBool, key: &str, nodes: &Mutex<Vec<ListenAddress>>) -> u64 {
-    let mut client: Option<Client> = None;
-    let mut number = 0;
+/// Writes growing numbers under one key and reads each back: through `client`, and through one of `nodes` whenever an answer was the
+/// last of its connection. A request is sent again only when its answer says that it was not applied. How many numbers, and how often it
+/// was sent away.
+fn write_until(
+    is_over: &AtomicBool,
+    key: &str,
+    mut client: Client,
+    nodes: &Mutex<Vec<ListenAddress>>,
+) -> (usize, usize) {
+    /// Each is a second in which a slot was not served, as happens on a machine without time.
+    const REFUSALS_MAX: usize = 10;
+    let (mut number, mut partings) = (0, 0);
     while !is_over.load(Ordering::Relaxed) {
         number += 1;
-        let len = number.to_string().len();
-        let put = format!(
-            "PUT /v1/keys/{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {len}\r\n\r\n{number}"
-        );
-        let get = format!("GET /v1/keys/{key} HTTP/1.1\r\nHost: localhost\r\n\r\n");
-        for request in [put, get] {
-            // A request without a byte of an answer is sent again: both kinds are idempotent (RFC 9110, 9.2.2).
-            let (head, body) = loop {
-                let mut connected = client.take().unwrap_or_else(|| {
+        let value = number.to_string();
+        for (method, sent, read) in [("PUT", value.as_str(), ""), ("GET", "", value.as_str())] {
+            let line = format!("{method} /v1/keys/{key}");
+            for refusals in 0.. {
+                let (status, head, body) = send(&mut client, &line, "", sent);
+                if head.contains("\r\nconnection: close\r\n") {
                     let nodes = nodes.lock().expect("nobody panics with it");
-                    Client::connect(&nodes[usize::try_from(number).expect("few") % nodes.len()])
-                });
-                if let Some(answer) = connected.try_ask(&request) {
-                    let is_last = answer.0.contains("\r\nconnection: close\r\n");
-                    client = Some(connected).filter(|_| !is_last);
-                    break answer;
+                    client = Client::connect(&nodes[number % nodes.len()]);
+                    partings += 1;
                 }
-            };
-            let is_done = head.starts_with("HTTP/1.1 20");
-            assert!(is_done, "{key} {number}: {head}{}", String::from_utf8_lossy(&body));
-            if request.starts_with("GET") {
-                assert_eq!(String::from_utf8_lossy(&body), number.to_string(), "{key}");
+                if !body.contains(r#""outcome":"not_applied""#) || refusals == REFUSALS_MAX {
+                    assert!(status / 100 == 2 && body == read, "{line} {number}: {head}{body}");
+                    break;
+                }
             }
         }
     }
-    number
+    (number, partings)
 }
 
 #[test]
@@ -367,11 +367,22 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
     nodes.push(Node::start(&fast).expect("it joins"));
     let is_whole = |seen: &ClusterSnapshot| replicated(seen, 3);
     await_all(&nodes.iter().collect::<Vec<_>>(), "two copies", is_whole);
+    // The map is ahead of the nodes. On a machine without time one that still takes up its slots may be taken for failed, which is no restart.
+    let mut client = Client::connect(&nodes[0].http()[0]);
+    for number in 0..50 {
+        let line = format!("GET /v1/keys/none{number}");
+        ask_until(&mut client, &line, |answer| answer.contains(r#""status":404"#));
+    }
+    drop(client);
+    await_all(&nodes.iter().collect::<Vec<_>>(), "still two copies", is_whole);
     let addresses = |nodes: &[Node]| nodes.iter().map(|node| node.http()[0].clone()).collect();
     let (is_over, served) = (AtomicBool::new(false), Mutex::new(addresses(&nodes)));
     std::thread::scope(|scope| {
-        let writers = ["k1", "k2", "k3", "k4", "k5", "k6"]
-            .map(|key| scope.spawn(|| write_until(&is_over, key, &served)));
+        let writers = [0, 1, 2, 3, 4, 5].map(|idx| {
+            let (key, client) = (format!("k{idx}"), Client::connect(&nodes[idx % 3].http()[0]));
+            let (is_over, served) = (&is_over, &served);
+            scope.spawn(move || write_until(is_over, &key, client, served))
+        });
         for name in ["a", "b", "c"] {
             let node = nodes.remove(0);
             *served.lock().expect("nobody panics with it") = addresses(&nodes);
@@ -388,7 +399,8 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
         }
         is_over.store(true, Ordering::Relaxed);
         for writer in writers {
-            assert!(writer.join().expect("no write failed") > 10);
+            let (written, partings) = writer.join().expect("no request failed");
+            assert!(written > 10 && partings > 0, "{written} {partings}");
         }
     });
     nodes.into_iter().for_each(Node::stop);

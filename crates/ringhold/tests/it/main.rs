@@ -152,18 +152,6 @@ impl Client {
         String::from_utf8_lossy(&rest).into_owned()
     }
 
-    /// Sends a request and reads its HTTP answer; `None`: the connection ended before a byte of it came.
-    #[track_caller]
-    fn try_ask(&mut self, request: &str) -> Option<(String, Vec<u8>)> {
-        self.stream.write_all(request.as_bytes()).ok()?;
-        match self.stream.peek(&mut [0]) {
-            Ok(1..) => Some(self.answer()),
-            Ok(0) => None,
-            Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => None,
-            Err(error) => panic!("no answer: {error}"),
-        }
-    }
-
     /// Reads the head of an HTTP answer.
     #[track_caller]
     fn head(&mut self) -> String {
