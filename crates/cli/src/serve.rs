@@ -272,6 +272,13 @@ fn leave(node: Node, drain_timeout: Duration) -> bool {
     }
     node.drain();
     let is_stopped = await_stopped(&node, drain_timeout);
+    let closed = node.resp_closed_count();
+    if closed > 0 {
+        let plural = if closed == 1 { "" } else { "s" };
+        say(&format!(
+            "closed {closed} RESP connection{plural}: what a client sent at that moment got no answer"
+        ));
+    }
     if is_stopped {
         node.stop();
     }

@@ -352,6 +352,13 @@ impl Node {
         }
     }
 
+    /// How many connections at [`Node::resp`] it has closed since [`Node::drain`]; all of them once it [is stopped](Node::is_stopped). Their
+    /// clients could not be told beforehand: what one of them sent at that moment, a pipeline at most, is in doubt.
+    #[must_use]
+    pub fn resp_closed_count(&self) -> u64 {
+        self.shared.standalone_closed_count.load(Ordering::Relaxed)
+    }
+
     /// Whether every worker has ended.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
@@ -427,6 +434,7 @@ fn shared(settings: &Settings, node: NodeState) -> Shared {
         pulses: Pulses::new(settings.threads),
         unix_listeners: Default::default(),
         client_id_next: AtomicU64::new(1),
+        standalone_closed_count: AtomicU64::new(0),
     }
 }
 

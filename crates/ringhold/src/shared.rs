@@ -36,6 +36,8 @@ pub(crate) struct Shared {
     pub(crate) unix_listeners: [Vec<String>; 3],
     /// The number that the next connection gets.
     pub(crate) client_id_next: AtomicU64,
+    /// The connections of RESP's standalone view that were closed because the node stops.
+    pub(crate) standalone_closed_count: AtomicU64,
 }
 
 impl Shared {

@@ -296,3 +296,25 @@ fn no_request_of_a_cluster_client_fails_while_a_node_leaves() {
     });
     assert!(!clients.iter().chain([&late]).any(|client| client.has_keys_at(&c)));
 }
+
+#[test]
+fn a_node_that_stops_says_how_many_resp_connections_it_closed() {
+    for (count, told) in
+        [(0, None), (1, Some("1 RESP connection")), (5, Some("5 RESP connections"))]
+    {
+        let mut node = Server::start("a", &[]);
+        let connect = |address: &str| {
+            let mut client = Resp::connect(address);
+            assert_eq!(client.ask("PING"), "+PONG");
+            client
+        };
+        let _counted: Vec<Resp> = (0..count).map(|_| connect(&node.resp)).collect();
+        // Neither who has left is counted, nor who has a way to be told.
+        assert_eq!(connect(&node.resp).ask("QUIT"), "+OK");
+        let _others = (connect(&node.resp_cluster), TcpStream::connect(&node.http).unwrap());
+        node.signal(Signal::TERM);
+        let (code, said) = node.await_end();
+        let lines = said.lines().filter_map(|line| line.strip_prefix("closed ")?.split(':').next());
+        assert_eq!((code, lines.collect()), (Some(0), Vec::from_iter(told)), "{said}");
+    }
+}

@@ -64,7 +64,8 @@ impl Session {
     }
 
     /// Whether its client is told where keys of other members are, instead of being served.
-    pub(crate) fn is_cluster_view(&self) -> bool {
+    #[must_use]
+    pub fn is_cluster_view(&self) -> bool {
         matches!(&self.speaks, Speaks::Resp(resp) if resp.is_cluster_view)
     }
 

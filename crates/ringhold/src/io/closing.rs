@@ -1,5 +1,7 @@
 //! How a worker's connections end.
 
+use std::sync::atomic::Ordering;
+
 use ringhold_node::output::Output;
 use ringhold_types::time::{Duration, Now};
 
@@ -82,6 +84,17 @@ impl Worker {
             drop(connection.stream.deregister(self.poll.registry()));
             self.shared.left();
         }
+    }
+
+    /// Closes a connection between two requests because the node stops. Those of the standalone view are counted: RESP has no sign to
+    /// leave by, so what their clients send at this moment is in doubt.
+    pub(super) fn close_at_end(&mut self, idx: usize) {
+        let is_standalone =
+            |it: &mut Connection| it.session.record().is_some() && !it.session.is_cluster_view();
+        if self.connections.get(idx).is_some_and(is_standalone) {
+            self.shared.standalone_closed_count.fetch_add(1, Ordering::Relaxed);
+        }
+        self.close(idx);
     }
 
     /// Closes those that were killed.

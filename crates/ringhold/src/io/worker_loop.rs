@@ -462,7 +462,7 @@ impl Worker {
             Fate::Open if connection.session.awaits_replies() => {}
             Fate::Open if connection.is_read_closed => self.close(idx),
             Fate::Open if is_draining && connection.session.is_between_requests() => {
-                self.close(idx);
+                self.close_at_end(idx);
             }
             Fate::Open => {}
         }
