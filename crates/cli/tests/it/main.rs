@@ -8,6 +8,7 @@ mod dev;
 mod drain;
 mod failover;
 mod keys;
+mod loss;
 mod memory;
 mod resp;
 

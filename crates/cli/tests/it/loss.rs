@@ -1,0 +1,68 @@
+//! What is lost with a node, or in doubt, is said to be so (docs/design/replication.md, sections 8.3 and 11).
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+use serde_json::Value;
+
+use crate::cluster::{DEADLINE, Server, three_without_backups};
+use crate::resp::Resp;
+
+/// A key of which the node of this name is the primary.
+fn key_of(asked: &Server, name: &str) -> String {
+    let is_its = |key: &String| {
+        let line = format!("GET /v1/cluster/locate/{key}");
+        let owners = asked.ask_until(&line, "", |status, _| status == 200);
+        serde_json::from_str::<Value>(&owners).unwrap()["primary"]["name"] == name
+    };
+    (0..100).map(|number| format!("k{number}")).find(is_its).expect("each has some of a hundred")
+}
+
+/// The events that follow the map of index `idx`, each with its data.
+fn events_after(node: &Server, idx: &Value) -> impl Iterator<Item = (String, Value)> + use<> {
+    let mut stream = TcpStream::connect(&node.http).unwrap();
+    stream.set_read_timeout(Some(DEADLINE)).unwrap();
+    let line = "GET /v1/cluster/events HTTP/1.1\r\nhost: localhost";
+    write!(stream, "{line}\r\nlast-event-id: {idx}\r\n\r\n").unwrap();
+    let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
+    std::iter::from_fn(move || {
+        let event = lines.find_map(|line| line.strip_prefix("event: ").map(str::to_owned))?;
+        Some((event, serde_json::from_str(lines.next()?.strip_prefix("data: ")?).unwrap()))
+    })
+}
+
+#[test]
+fn slots_that_lost_every_copy_are_told_as_events_in_metrics_and_in_info() {
+    let [a, b, mut c] = three_without_backups();
+    let (kept, lost) = (key_of(&a, "b"), key_of(&a, "c"));
+    [&kept, &lost].into_iter().for_each(|key| a.put(key, "v"));
+    let before = a.await_cluster(|_| true);
+    let slots = before["nodes"][2]["copies"].as_u64().unwrap();
+    // That proves its death: nobody waits for it.
+    c.start_again();
+    a.ask_until(&format!("GET /v1/keys/{lost}"), "", |status, _| status == 404);
+    a.ask_until(&format!("GET /v1/keys/{kept}"), "", |_, value| value == "v");
+    for node in [&a, &b] {
+        let sample = format!("\nringhold_cluster_slot_resets_total {slots}\n");
+        node.ask_until("GET /metrics", "", |_, metrics| metrics.contains(&sample));
+        let info = Resp::connect(&node.resp).ask("INFO cluster");
+        let field = format!("\r\nringhold_cluster_slot_resets:{slots}\r\n");
+        assert!(info.as_str().unwrap().contains(&field), "{info}");
+        let newest = node.await_cluster(|_| true)["index"].as_u64();
+        let resets = events_after(node, &before["index"])
+            .take_while(|(event, data)| event != "map" || data["index"].as_u64() < newest)
+            .filter(|(event, _)| event == "reset");
+        assert_eq!(resets.map(|(_, data)| data["slots"].as_u64().unwrap()).sum::<u64>(), slots);
+    }
+}
+
+#[test]
+fn the_forced_removal_of_a_node_tells_how_many_slots_are_lost_with_it() {
+    let [a, _b, c] = three_without_backups();
+    let slots = a.await_cluster(|_| true)["nodes"][2]["copies"].clone();
+    drop(c);
+    let (status, body) = a.try_ask("DELETE /v1/cluster/nodes/c?mode=dead&force=true", "").unwrap();
+    // It is told at once; the operation lasts until the node's lease is over.
+    let operation: Value = serde_json::from_str(&body).unwrap();
+    assert_eq!((status / 100, &operation["slots_lost"]), (2, &slots), "{body}");
+}
