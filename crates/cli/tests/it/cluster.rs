@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 
 /// How long something may take on a machine that does much else.
@@ -105,6 +105,12 @@ impl Server {
     pub(crate) fn signal(&self, signal: Signal) {
         let pid = Pid::from_raw(i32::try_from(self.process.id()).unwrap()).unwrap();
         kill_process(pid, signal).unwrap();
+    }
+
+    /// Stops it, and waits until none of its threads runs.
+    pub(crate) fn freeze(&self) {
+        self.signal(Signal::STOP);
+        waitid(WaitId::Pid(Pid::from_child(&self.process)), WaitIdOptions::STOPPED).unwrap();
     }
 
     /// Waits until its process has ended, and kills it when that takes too long: its exit code, and what it said since it was last heard.
@@ -414,6 +420,23 @@ fn of_two_processes_with_one_name_the_second_ends_and_the_first_serves() {
     b.put("greeting", "hello");
     a.await_value("greeting", "hello");
     assert_eq!(living(&a.await_cluster(|cluster| cluster["replicated"] == SLOTS)), 2);
+}
+
+#[test]
+fn a_standby_node_is_added_with_the_weight_and_the_zone_that_are_said() {
+    let a = Server::start("a", &["--replicas", "1"]);
+    let b = Server::start("b", &["--join", &a.peer, "--standby"]);
+    let waiting = a.await_cluster(|cluster| living(cluster) == 2)["nodes"][1].clone();
+    assert_eq!((&waiting["state"], &waiting["copies"]), (&"standby".into(), &0.into()));
+    let (code, text) = ringhold(&a, &["node", "add", "127.0.0.1:1"]);
+    assert!(code == Some(1) && text.contains("--standby --join"), "{code:?} {text}");
+
+    let (code, text) = ringhold(&a, &["node", "add", &b.peer, "--weight", "3", "--zone", "z"]);
+    assert!(code == Some(0) && text.contains("slots moved"), "{code:?} {text}");
+    // The command has waited for them.
+    let added = a.await_cluster(|_| true)["nodes"][1].clone();
+    assert_eq!((&added["state"], &added["zone"]), (&"active".into(), &"z".into()));
+    assert!(added["primaries"].as_u64().unwrap().abs_diff(SLOTS * 3 / 4) < SLOTS / 50, "{added}");
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! What is lost with a node, or in doubt, is said to be so (docs/design/replication.md, sections 8.3 and 11).
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
+use std::net::{SocketAddr, TcpStream};
 
 use serde_json::Value;
 
-use crate::cluster::{DEADLINE, Server, three_without_backups};
-use crate::resp::Resp;
+use crate::cluster::{DEADLINE, Server, three_without_backups, until};
+use crate::resp::{Resp, is_error};
 
 /// A key of which the node of this name is the primary.
 fn key_of(asked: &Server, name: &str) -> String {
@@ -65,4 +65,43 @@ fn the_forced_removal_of_a_node_tells_how_many_slots_are_lost_with_it() {
     // It is told at once; the operation lasts until the node's lease is over.
     let operation: Value = serde_json::from_str(&body).unwrap();
     assert_eq!((status / 100, &operation["slots_lost"]), (2, &slots), "{body}");
+}
+
+/// The most bytes that wait to be read at an end of a connection to one of these addresses (`/proc/net/tcp` in proc(5)).
+fn unread_len(peers: &[String; 2]) -> usize {
+    let ports =
+        peers.each_ref().map(|peer| format!(":{:04X}", peer.parse::<SocketAddr>().unwrap().port()));
+    let is_theirs = |end: &&str| ports.iter().any(|port| end.ends_with(port));
+    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
+    rows.filter(|row| row[1..3].iter().any(is_theirs))
+        .map(|row| usize::from_str_radix(row[4].split_once(':').unwrap().1, 16).unwrap())
+        .max()
+        .unwrap_or(0)
+}
+
+#[test]
+fn a_forwarded_write_whose_primary_dies_before_it_answers_is_in_doubt() {
+    /// Far more than the heartbeats of seconds.
+    const VALUE_LEN: usize = 16 * 1024;
+    let [a, _b, c] = three_without_backups();
+    let (key, value) = (key_of(&a, "c"), "v".repeat(VALUE_LEN));
+    // With it there is a connection: a write that has to wait for one never leaves.
+    a.put(&key, &value);
+    c.freeze();
+    let (resp, peers) = (a.resp.clone(), [a.peer.clone(), c.peer.clone()]);
+    let (key, value) = (&key, &value);
+    std::thread::scope(|scope| {
+        let set = scope.spawn(move || Resp::connect(&resp).ask(&format!("SET {key} {value}")));
+        scope.spawn(move || {
+            until("both have arrived", || (unread_len(&peers) >= 2 * VALUE_LEN).then_some(()));
+            drop(c);
+        });
+        let (status, body) = a.try_ask(&format!("PUT /v1/keys/{key}"), value).unwrap();
+        let problem: Value = serde_json::from_str(&body).unwrap();
+        assert_eq!((status, &problem["outcome"]), (504, &"unknown".into()), "{body}");
+        assert_eq!(problem["retryable"], false, "{body}");
+        let reply = set.join().unwrap();
+        assert!(is_error(&reply, "INDOUBT"), "{reply}");
+    });
 }

@@ -298,6 +298,12 @@ fn a_hot_key_is_read_at_every_node_and_never_an_old_value_of_it() {
         });
         (answered.count() == 3).then_some(())
     });
+    // Who takes that back is sent to the key's node again.
+    let moved = viewers.iter_mut().map(|client| {
+        client.check(&format!("READWRITE\r\n{GET_HOT}"), "+OK\r\n");
+        client.line()
+    });
+    assert_eq!(moved.filter(|line| line.starts_with("-MOVED ")).count(), 2);
     nodes.into_iter().for_each(Node::stop);
 }
 

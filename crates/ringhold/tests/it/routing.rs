@@ -406,6 +406,20 @@ fn own_and_others(client: &mut Client) -> [String; 2] {
 }
 
 #[test]
+fn asking_is_accepted_and_opens_no_other_nodes_slot() {
+    let nodes = trio();
+    let mut client = Client::connect(&nodes[0].resp_cluster()[0]);
+    let [own, others] = own_and_others(&mut client);
+    client.check(&format!("ASKING\r\nSET {own} v\r\n"), "+OK\r\n+OK\r\n");
+    client.check(&format!("ASKING\r\nSET {others} v\r\n"), "+OK\r\n-MOVED ");
+    for command in ["ASKING", "READWRITE", "CLUSTER MYSHARDID"] {
+        let refused = "-ERR This instance has cluster support disabled\r\n";
+        resp(&nodes[0]).check(&format!("{command}\r\n"), refused);
+    }
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
 fn a_transaction_that_is_refused_ends_the_watching_of_its_keys() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
@@ -505,6 +519,8 @@ fn clients_of_redis_cluster_are_told_of_every_node() {
         client.bulk()
     });
     for (client, id) in clients.iter_mut().zip(&ids) {
+        client.send("CLUSTER MYSHARDID\r\n");
+        assert_eq!(client.bulk(), *id, "each node is a shard");
         client.send("CLUSTER NODES\r\n");
         let text = client.bulk();
         let (mut seen, mut slots) = (BTreeSet::new(), 0);
