@@ -259,9 +259,9 @@ fn three_nodes_keep_two_copies_and_go_on_without_one() {
         rest.iter().map(|node| node.primaries).sum::<usize>() == ALL
             && rest.iter().all(|node| node.copies == ALL)
     });
-    // Nine on a machine with time to spare; one for each slot would be thousands.
+    // Four to fourteen, with or without other work on the machine; one for each batch of 256 slots would be 43 and more.
     let changes = first.cluster().idx - before;
-    assert!(changes < 200, "a death is a few changes of the map, not {changes}");
+    assert!(changes < 40, "a death is a few changes of the map, not {changes}");
     let mut client = Client::connect(&first.resp_cluster()[0]);
     client.send("CLUSTER NODES\r\n");
     assert_eq!(client.bulk().lines().count(), 2, "nobody is to dial who is gone");
