@@ -116,7 +116,7 @@ pub(crate) type Among<'a> = (HashSeed, &'a [Member]);
 ///
 /// # Errors
 ///
-/// [`Failure`]: its parts would depend on one another ([`crate::procedure`]).
+/// [`Failure`]: its parts would depend on one another ([`crate::procedure`]), or a key lacks its value.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are on keys")]
 pub(crate) fn split(
     id: CommandId,
@@ -167,6 +167,9 @@ fn split_by_keys(
             )));
         }
     };
+    if !(args.len() - 1).is_multiple_of(step) {
+        return Err(Failure::arity(id.command()));
+    }
     let mut parts: Vec<(Slot, Vec<&[u8]>)> = Vec::new();
     let mut part_of: BTreeMap<Slot, usize> = BTreeMap::new();
     let mut places = Vec::new();

@@ -203,3 +203,17 @@ fn large_values_count_in_the_limit_of_a_reply_that_travels() {
     check(client, &format!("MGET{}", format!(" {key}").repeat(100)), refusal);
     nodes.into_iter().for_each(Node::stop);
 }
+
+#[test]
+fn an_mset_without_its_last_value_writes_nothing() {
+    let nodes = trio();
+    let [_, [a], [b]] = nodes.each_ref().map(keys_of);
+    let client = &mut resp(&nodes[0]);
+    let (mset, queued) = (format!("MSET {a} 1 {b}"), "+OK; +QUEUED");
+    let refusal = "-ERR wrong number of arguments for 'mset' command";
+    check(client, &mset, refusal);
+    check(client, &format!("MULTI; {mset}; EXEC"), &format!("{queued}; {refusal}"));
+    check(client, &format!("WATCH {a}; MULTI; {mset}; EXEC"), &format!("+OK; {queued}; {refusal}"));
+    check(client, &format!("EXISTS {a} {b}"), ":0");
+    nodes.into_iter().for_each(Node::stop);
+}
