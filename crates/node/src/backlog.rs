@@ -55,6 +55,18 @@ pub(crate) enum Fault {
     TooFewCopies,
 }
 
+impl Fault {
+    /// What an answer over RESP says, if it has the code of one of [`crate::execute::fault`].
+    pub(crate) fn told_by(answer: &[u8]) -> Option<Self> {
+        match answer.strip_prefix(b"-")?.split(u8::is_ascii_whitespace).next()? {
+            b"TRYAGAIN" | b"NOREPLICAS" => Some(Self::NotServed),
+            b"CLUSTERDOWN" => Some(Self::Down),
+            b"INDOUBT" => Some(Self::InDoubt),
+            _ => None,
+        }
+    }
+}
+
 /// What a reply waits for.
 #[derive(Debug)]
 pub(crate) enum Waits {

@@ -8,6 +8,7 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 
+use crate::backlog::Fault;
 use crate::execute::keyspace::Place;
 use crate::number;
 
@@ -60,7 +61,7 @@ fn is_error(answer: &[u8]) -> bool {
 pub(crate) fn tell_doubt(answers: &[Vec<u8>], out: &mut Vec<u8>) -> bool {
     let Some(error) = answers.iter().find(|answer| is_error(answer)) else { return false };
     let done = answers.iter().filter(|answer| !is_error(answer)).count();
-    let in_doubt = answers.iter().filter(|answer| answer.starts_with(b"-INDOUBT")).count();
+    let in_doubt = answers.iter().filter(|it| Fault::told_by(it) == Some(Fault::InDoubt)).count();
     if done + in_doubt == 0 {
         return false;
     }

@@ -20,6 +20,7 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::args::Args;
+use crate::backlog::Fault;
 use crate::execute::Failure;
 use crate::merge::Tally;
 use crate::session::resp::RespSession;
@@ -177,7 +178,7 @@ impl Failed {
             };
         };
         let text = String::from_utf8_lossy(text.trim_ascii_end()).into_owned();
-        Self { is_in_doubt: text.starts_with("INDOUBT"), text }
+        Self { is_in_doubt: Fault::told_by(answer) == Some(Fault::InDoubt), text }
     }
 
     /// The reply of a command that has written nothing.

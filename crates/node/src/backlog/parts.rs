@@ -148,17 +148,6 @@ impl Part {
     }
 }
 
-/// What an answer says if it is one of [`crate::execute::fault`].
-fn fault_in(answer: &[u8]) -> Option<Fault> {
-    let begins = |with: &str| answer.starts_with(with.as_bytes());
-    match () {
-        () if begins("-TRYAGAIN") || begins("-NOREPLICAS") => Some(Fault::NotServed),
-        () if begins("-CLUSTERDOWN") => Some(Fault::Down),
-        () if begins("-INDOUBT") => Some(Fault::InDoubt),
-        () => None,
-    }
-}
-
 /// How many members may come to be asked beside those of `parts`. Of a transaction each command's answers have their places:
 /// nobody can.
 fn newcomers_max(parts: &[Part], merge: &Merge) -> usize {
@@ -292,7 +281,7 @@ impl Parts {
         }
         match (outcome, part.to) {
             (Outcome::Done(bytes) | Outcome::Lent(_, bytes), _) => {
-                part.state = match fault_in(bytes).filter(|_| is_divided) {
+                part.state = match Fault::told_by(bytes).filter(|_| is_divided) {
                     Some(fault) => State::Failed(fault),
                     None if is_full && bytes.len() > SHORT_ANSWER_LEN => {
                         State::Answered(format!("-{REPLIES_TOO_LONG}\r\n").into_bytes())
