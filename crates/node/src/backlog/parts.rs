@@ -52,6 +52,8 @@ pub(crate) struct Part {
     to: Route,
     /// Whether it may change something.
     is_write: bool,
+    /// Whether it is a write that is asked for anew although it may have been done.
+    may_be_done: bool,
     state: State,
 }
 
@@ -70,7 +72,8 @@ enum State {
 impl Part {
     /// A part that was not sent yet.
     pub(crate) fn new(frame: Vec<u8>, to: Route, is_write: bool) -> Self {
-        Self { frame, to, is_write, state: State::Unsent(MapIdx(0), Instant(0)) }
+        let state = State::Unsent(MapIdx(0), Instant(0));
+        Self { frame, to, is_write, may_be_done: false, state }
     }
 
     /// Whether it is with a member that another has taken the slot over from: an answer may never come.
@@ -85,15 +88,26 @@ impl Part {
     /// It was not executed, and is to be sent again once a map of index `idx` is known. Not at once: while nothing changes,
     /// whoever has turned it away turns it away again, be it this member itself.
     fn send_again(&mut self, idx: MapIdx) {
-        let after =
-            if let State::Sent(.., at) = self.state { at.after(RETRY_EVERY) } else { Instant(0) };
+        let after = match self.state {
+            State::Sent(.., at) => at.after(RETRY_EVERY),
+            State::Unsent(_, after) => after,
+            State::Answered(_) | State::Failed(_) => Instant(0),
+        };
         self.state = State::Unsent(idx, after);
+    }
+
+    /// It is to be sent again once a map of index `idx` is known, whatever has become of it.
+    fn repeat(&mut self, idx: MapIdx) {
+        let was_sent = matches!(self.state, State::Sent(..) | State::Answered(_));
+        self.may_be_done |= self.is_write && was_sent;
+        self.send_again(idx);
     }
 
     /// Why it has no answer, if it is waited for no longer.
     fn fault(&self) -> Option<Fault> {
         match self.state {
             State::Answered(_) => None,
+            _ if self.may_be_done => Some(Fault::InDoubt),
             State::Failed(fault) => Some(fault),
             State::Sent(..) if self.is_write => Some(Fault::InDoubt),
             State::Sent(..) | State::Unsent(..) => Some(Fault::NotServed),
@@ -281,7 +295,8 @@ impl Parts {
         }
         match (outcome, part.to) {
             (Outcome::Done(bytes) | Outcome::Lent(_, bytes), _) => {
-                part.state = match Fault::told_by(bytes).filter(|_| is_divided) {
+                part.state = match Fault::told_by(bytes).filter(|_| is_divided || part.may_be_done)
+                {
                     Some(fault) => State::Failed(fault),
                     None if is_full && bytes.len() > SHORT_ANSWER_LEN => {
                         State::Answered(format!("-{REPLIES_TOO_LONG}\r\n").into_bytes())
@@ -292,7 +307,10 @@ impl Parts {
             }
             (Outcome::Elsewhere(idx), Route::Slot(_)) => part.send_again(idx),
             // Which slots are whose has changed: all members are asked again, by one map.
-            (Outcome::Elsewhere(idx), Route::Member(..)) => self.ask_members_again(idx),
+            (Outcome::Elsewhere(idx), Route::Member(..)) => {
+                part.send_again(idx);
+                self.ask_members_again(idx);
+            }
         }
         true
     }
@@ -302,7 +320,7 @@ impl Parts {
         let of_members = |part: &&mut Part| {
             matches!(part.to, Route::Member(..)) && !matches!(part.state, State::Failed(_))
         };
-        self.parts.iter_mut().filter(of_members).for_each(|part| part.send_again(idx));
+        self.parts.iter_mut().filter(of_members).for_each(|part| part.repeat(idx));
     }
 
     /// Has members asked that have become primaries since the others were: they have slots of theirs now.

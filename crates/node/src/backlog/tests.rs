@@ -321,3 +321,27 @@ fn long_answers_beyond_the_limit_of_a_reply_are_not_kept() {
     }
     world.leaves("*3\r\n+OK\r\n-ERR executed, but the replies would exceed 64 MiB\r\n:1\r\n");
 }
+
+#[test]
+fn a_flush_that_a_member_may_have_done_is_in_doubt_when_it_is_not_asked_again() {
+    let (done, elsewhere) = (Outcome::Done(b"+OK\r\n"), Outcome::Elsewhere(MapIdx(2)));
+    let cases = [
+        (&[(0, done), (1, elsewhere)][..], "-INDOUBT "),
+        (&[(1, elsewhere)], "-INDOUBT "),
+        (&[(0, Outcome::Done(b"-TRYAGAIN\r\n")), (1, elsewhere)], "-TRYAGAIN "),
+    ];
+    for (answers, told) in cases {
+        let mut world = World::new();
+        let members = [Route::Member(FOUNDER, b"+OK\r\n"); 2];
+        world.push(0, parts(&members, Merge::Written(Merge::AllOk.into())), "");
+        world.look();
+        for &(number, outcome) in answers {
+            assert!(world.backlog.answer(number, MapIdx(1), outcome));
+        }
+        world.now = world.now.after(HOLD);
+        world.look();
+        let mut out = Output::default();
+        world.backlog.leave(&Plain, &mut out);
+        assert!(out.bytes.starts_with(told.as_bytes()), "{}", out.bytes.escape_ascii());
+    }
+}
