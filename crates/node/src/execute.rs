@@ -54,10 +54,10 @@ use crate::shard_cell::Key;
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
+pub(crate) use cluster::is_internal;
 pub(crate) use keys::copy_options;
 pub use load::{load_report, load_text};
 pub use room::PutOff;
-pub(crate) use rounds::is_internal;
 pub(crate) use strings::{answer_get, set_plain};
 pub(crate) use transactions::detach_watched;
 pub use transactions::forget_watched;

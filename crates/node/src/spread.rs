@@ -54,6 +54,11 @@ impl Scope {
 /// Subcommands of `CLUSTER` that every node answers for itself.
 const TOLD_BY_ALL: [&str; 4] = ["slot-load", "load-report", "hot-keys", "operations"];
 
+/// Whether a command is one of [`TOLD_BY_ALL`].
+pub(crate) fn is_told_by_all(id: CommandId, args: Args<'_>) -> bool {
+    id == CommandId::Cluster && TOLD_BY_ALL.iter().any(|word| args.is(1, word))
+}
+
 /// What a command touches, given its words.
 pub(crate) fn scope(id: CommandId, args: Args<'_>, seed: HashSeed) -> Scope {
     let is_everywhere = matches!(
@@ -66,8 +71,7 @@ pub(crate) fn scope(id: CommandId, args: Args<'_>, seed: HashSeed) -> Scope {
             | CommandId::FlushAll
             | CommandId::HotKeys
     );
-    if is_everywhere || id == CommandId::Cluster && TOLD_BY_ALL.iter().any(|word| args.is(1, word))
-    {
+    if is_everywhere || is_told_by_all(id, args) {
         return Scope::Everywhere;
     }
     let command = id.command();

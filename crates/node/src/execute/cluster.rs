@@ -19,14 +19,21 @@ use ringhold_wire::resp::table::CommandId;
 use sha2::{Digest, Sha256};
 
 use super::{Call, Done, Failure, command, load, rounds};
+use crate::args::Args;
 use crate::cells::Cells;
+use crate::spread::is_told_by_all;
 
 const NOT_HERE: Failure = Failure::text("ERR This instance has cluster support disabled");
 const UNKNOWN_NODE: &str = "ERR Unknown node ";
 
+/// Whether a command is one that only nodes send.
+pub(crate) fn is_internal(id: CommandId, args: Args<'_>) -> bool {
+    rounds::is_of_round(id, args) || is_told_by_all(id, args)
+}
+
 /// `CLUSTER subcommand`
 pub(super) fn cluster<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
-    if rounds::is_internal(CommandId::Cluster, call.args) {
+    if rounds::is_of_round(CommandId::Cluster, call.args) {
         return rounds::run(call);
     }
     if call.args.is(1, "slot-load") {

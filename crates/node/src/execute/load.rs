@@ -1,5 +1,5 @@
 //! `CLUSTER SLOT-STATS`, as in Redis 8.2, and what the nodes tell each other of their load: `CLUSTER SLOT-LOAD` and `HOT-KEYS` for
-//! people, `LOAD-REPORT` for the balancer.
+//! the control plane, `LOAD-REPORT` for the balancer. Clients cannot send those three.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;

@@ -56,7 +56,7 @@ impl Header {
 }
 
 /// Whether a command is one of these.
-pub(crate) fn is_internal(id: CommandId, args: Args<'_>) -> bool {
+pub(super) fn is_of_round(id: CommandId, args: Args<'_>) -> bool {
     id == CommandId::Cluster
         && args.get(1).get(..4).is_some_and(|it| it.eq_ignore_ascii_case(b"key-"))
 }

@@ -215,8 +215,8 @@ impl Turn {
                         (spread::scope_of_queue(queue, watched, node.hash_seed), is_write)
                     }
                     (Some(_), _) => (Scope::Session, false),
-                    // It is refused here: the key's primary would take it for this member's.
-                    (None, id) if is_internal(*id, args) && session.guest.is_none() => {
+                    // It is refused here: another member would take it for this member's.
+                    (None, id) if is_internal(*id, args) && !resp.record.is_of_node() => {
                         (Scope::Session, false)
                     }
                     (None, id) => {

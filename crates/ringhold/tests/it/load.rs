@@ -278,14 +278,10 @@ fn a_hot_key_is_read_at_every_node_and_never_an_old_value_of_it() {
         plain
             .iter_mut()
             .for_each(|client| client.check(GET_HOT, &format!("$6\r\n{:06}\r\n", round - 1)));
-        plain[0].send("CLUSTER HOT-KEYS 256\r\n");
-        let told = reply(&mut plain[0]);
-        let rows = told.as_array().expect("a list").iter();
-        let its = rows.filter(|row| row[1] == "requests" && row[3] == "hot");
-        (its.count() == 3).then_some(())
+        let (_, _, told) = send(&mut web[0], "GET /v1/hotkeys", "", "");
+        // By requests and by bytes.
+        (told.matches(r#""key":"hot""#).count() == 2).then_some(())
     });
-    let (_, _, told) = send(&mut web[0], "GET /v1/hotkeys", "", "");
-    assert_eq!(told.matches(r#""key":"hot""#).count(), 2, "by requests and by bytes: {told}");
     // Who finds the nodes of its keys by itself may stay, if it says that it only reads.
     let mut viewers = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
     viewers.iter_mut().for_each(|client| client.check("READONLY\r\n", "+OK\r\n"));

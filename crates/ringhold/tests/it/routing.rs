@@ -574,3 +574,16 @@ fn clients_of_redis_cluster_are_told_of_every_node() {
     }
     nodes.into_iter().for_each(Node::stop);
 }
+
+#[test]
+fn what_nodes_ask_each_other_is_not_told_to_clients() {
+    let nodes = trio();
+    for door in [&nodes[0].resp()[0], &nodes[0].resp_cluster()[0]] {
+        let mut client = Client::connect(door);
+        for words in ["OPERATIONS a-1", "LOAD-REPORT", "SLOT-LOAD 1", "hot-keys 1"] {
+            client.send(format!("CLUSTER {words}\r\n"));
+            assert_eq!(client.line(), "-ERR only the nodes of a cluster send this command");
+        }
+    }
+    nodes.into_iter().for_each(Node::stop);
+}

@@ -431,7 +431,7 @@ const CLUSTER: &[Command] = subcommands! { Cluster Cluster
     "cluster|countkeysinslot" 3 LS, "3.0.0" &[], "Counts the keys of a slot.";
     "cluster|getkeysinslot"   4 LS, "3.0.0" UNORDERED, "Returns keys of a slot.";
     "cluster|help"            2 LS, "5.0.0" &[], "Lists the subcommands.";
-    "cluster|hot-keys"        3 ADMIN, "8.2.0" ALL_SHARDS, "Returns the keys that are asked for most, as GET /v1/hotkeys tells them.";
+    "cluster|hot-keys"        3 ADMIN, "8.2.0" ALL_SHARDS, "Between nodes only: returns the keys that are asked for most, as GET /v1/hotkeys tells them.";
     "cluster|info"            2 LS, "3.0.0" VOLATILE, "Describes the state of the cluster.";
     "cluster|key-delete"      4 ADMIN.and(W), CHANGE_SECOND, "8.2.0" &[], "Between nodes only: deletes an entry that has not changed.";
     "cluster|key-export"      3 ADMIN, LOOK_SECOND, "8.2.0" &[], "Between nodes only: returns an entry with its metadata.";
@@ -440,15 +440,15 @@ const CLUSTER: &[Command] = subcommands! { Cluster Cluster
     "cluster|key-watch"       3 ADMIN, LOOK_SECOND, "8.2.0" &[], "Between nodes only: watches a key for a client of another node.";
     "cluster|keyslot"         3 LS, "3.0.0" &[], "Returns the slot of a key.";
     "cluster|links"           2 LS, "7.0.0" VOLATILE, "Lists the connections to other nodes.";
-    "cluster|load-report"     2 ADMIN, "8.2.0" ALL_SHARDS, "Returns what the slots of each node cost, in the nodes' own words to each other.";
+    "cluster|load-report"     2 ADMIN, "8.2.0" ALL_SHARDS, "Between nodes only: returns what the slots of each node cost, in the nodes' own words to each other.";
     "cluster|myid"            2 LS, "3.0.0" &[], "Returns the id of the node.";
     "cluster|myshardid"       2 LS, "7.2.0" VOLATILE, "Returns the id of the node: each orders slots of its own.";
     "cluster|nodes"           2 LS, "3.0.0" VOLATILE, "Lists the nodes and their slots.";
-    "cluster|operations"     -2 ADMIN, "8.2.0" ALL_SHARDS, "Returns what moves slots or deletes keys, as GET /v1/cluster/operations tells it, after one was cancelled.";
+    "cluster|operations"     -2 ADMIN, "8.2.0" ALL_SHARDS, "Between nodes only: returns what moves slots or deletes keys, as GET /v1/cluster/operations tells it, after one was cancelled.";
     "cluster|replicas"        3 ADMIN, "5.0.0" VOLATILE, "Lists the replicas of a node: none, since each node orders slots of its own.";
     "cluster|shards"          2 LS, "7.0.0" VOLATILE, "Lists the nodes and their slots.";
     "cluster|slaves"          3 ADMIN, "3.0.0" VOLATILE, "The former name of CLUSTER REPLICAS.";
-    "cluster|slot-load"       3 ADMIN, "8.2.0" ALL_SHARDS, "Returns what the slots of each node cost, as GET /v1/cluster/load tells it.";
+    "cluster|slot-load"       3 ADMIN, "8.2.0" ALL_SHARDS, "Between nodes only: returns what the slots of each node cost, as GET /v1/cluster/load tells it.";
     "cluster|slot-stats"     -4 LS, "8.2.0" ALL_SHARDS, "Returns what the slots of the node have and cost.";
     "cluster|slots"           2 LS, "3.0.0" VOLATILE, "Lists the slots and their nodes.";
 };
