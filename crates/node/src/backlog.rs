@@ -286,6 +286,14 @@ impl Backlog {
         self.has_asked() && self.others().any(Parts::are_spread)
     }
 
+    /// Whether a command in rounds, or a write in parts, is under way. Nothing is executed behind one, so it is the last.
+    pub(crate) fn must_go_on(&self) -> bool {
+        let Some(last) = self.replies.back() else { return false };
+        let is_open =
+            |parts: &Parts| parts.are_round() || !last.is_over() && parts.are_divided_write();
+        last.waiting.waits.others().is_some_and(is_open)
+    }
+
     /// Makes room for so many replies more, and so many bytes of them.
     pub(crate) fn reserve(&mut self, count: usize, len: usize) {
         self.replies.reserve(count);

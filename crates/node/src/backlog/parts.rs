@@ -254,6 +254,11 @@ impl Parts {
         self.parts.len() > 1 || self.is_wide || self.are_round()
     }
 
+    /// Whether they are several and may change something, which can be done in part.
+    pub(super) fn are_divided_write(&self) -> bool {
+        self.parts.len() > 1 && self.are_writes()
+    }
+
     /// The bytes that are kept to be sent again, or for later rounds.
     pub(super) fn held_len(&self) -> usize {
         let later = self.running.as_ref().map_or(0, |running| running.procedure.held_len());
@@ -403,7 +408,7 @@ impl Parts {
     /// Appends the one reply that the answers make.
     pub(super) fn answer_client(self, words: &impl Words, is_head: bool, out: &mut Output) {
         let fault = self.parts.iter().find_map(Part::fault);
-        let is_divided_write = self.parts.len() > 1 && self.are_writes();
+        let is_divided_write = self.are_divided_write();
         let answers: Vec<_> = self.parts.into_iter().map(|part| part.into_answer(words)).collect();
         match fault {
             None => merge(&self.merge, answers, words.protocol(), &mut out.bytes),

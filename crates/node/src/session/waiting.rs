@@ -75,6 +75,13 @@ impl Session {
         self.backlog.is_some()
     }
 
+    /// Whether a command of it would be left half done if it ended now. While its client takes no answers, or is gone, it is
+    /// to be given to [`crate::turn::Turn::go_on`] whenever it is to be looked at.
+    #[must_use]
+    pub fn must_go_on(&self) -> bool {
+        self.backlog.as_ref().is_some_and(|backlog| backlog.must_go_on())
+    }
+
     /// What one of its replies waited for has happened. Unless that lets nothing leave the session is to be looked at.
     pub fn released(&mut self, number: u32, release: Release) -> Progress {
         if let Some(guest) = self.guest.as_mut().filter(|_| release != Release::Done) {

@@ -4,9 +4,11 @@
 //! The connection executes nothing else meanwhile. When the row is over, the next round or the reply takes its place.
 
 use ringhold_types::slot::Slot;
+use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
 use super::asked::Spoken;
+use super::room::charge;
 use super::routed::With;
 use super::{Turn, What};
 use crate::args::Args;
@@ -19,8 +21,26 @@ use crate::procedure::{Next, Placement, Procedure, Request, error};
 use crate::session::resp::Replies;
 use crate::session::waiting::SessionWords;
 use crate::session::{Session, Speaks};
+use crate::state::NodeState;
 
 impl Turn {
+    /// Goes on with what a session [must go on](Session::must_go_on) with, instead of a turn: nothing else of it is executed, and no
+    /// reply leaves.
+    pub fn go_on<C: Cells>(
+        &mut self,
+        session: &mut Session,
+        cells: &C,
+        node: &NodeState,
+        now: Now,
+    ) {
+        let routes = cells.routes();
+        let Some(view) = routes.as_deref() else { return };
+        self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
+        self.advance(session, With { cells, node, now, view });
+        session.plan_care(now);
+        charge(session, node);
+    }
+
     /// Begins request `idx`, which touches `slots`, if it is a procedure; whether it is.
     pub(super) fn begin_procedure<C: Cells>(
         &mut self,

@@ -544,7 +544,18 @@ impl Turn {
         if !self.waiting.is_empty() || session.backlog.is_some() {
             self.keep(session, with.now.instant);
         }
-        while let Some(mut backlog) = session.backlog.take() {
+        self.advance(session, with);
+        if let Some(mut backlog) = session.backlog.take() {
+            let is_led = with.view.is_led(with.now.instant);
+            backlog.leave(&SessionWords::of(session, with.node, is_led), &mut self.output);
+            session.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
+        }
+        self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
+    }
+
+    /// Sends what the connection has for other members, and goes on from a round that is over.
+    pub(super) fn advance<C: Cells>(&mut self, session: &mut Session, with: With<'_, C>) {
+        while let Some(backlog) = &mut session.backlog {
             backlog.look(with.now.instant, with.view, |to, frame| {
                 if to == with.view.me {
                     with.cells.request_here(to, frame);
@@ -552,18 +563,10 @@ impl Turn {
                     with.cells.send_request(to, frame);
                 }
             });
-            if let Some(round) = backlog.take_round() {
-                session.backlog = Some(backlog);
-                self.end_round(*round, session, with);
-                self.keep(session, with.now.instant);
-                continue;
-            }
-            let is_led = with.view.is_led(with.now.instant);
-            backlog.leave(&SessionWords::of(session, with.node, is_led), &mut self.output);
-            session.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
-            break;
+            let Some(round) = backlog.take_round() else { return };
+            self.end_round(*round, session, with);
+            self.keep(session, with.now.instant);
         }
-        self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
     }
 
     /// Has what the turn's shards want told taken.

@@ -74,8 +74,26 @@ impl Worker {
         }
     }
 
-    /// Closes a connection at once.
+    /// Goes on with the command of a client that takes no answers, or is gone, if it must not be left half done.
+    pub(super) fn go_on(&mut self, idx: usize, now: Now) {
+        let Some(connection) = self.connections.get(idx) else { return };
+        if connection.session.must_go_on() {
+            self.turn.go_on(&mut connection.session, &self.shared.shards, &self.shared.node, now);
+        }
+        if connection.session.must_go_on() {
+            self.keep_waiting(idx);
+        } else if connection.is_abandoned() {
+            self.close(idx);
+        }
+    }
+
+    /// Closes a connection: at once, but for a command that must not be left half done. Its tickets have the connection's number.
     pub(super) fn close(&mut self, idx: usize) {
+        if let Some(connection) = self.connections.get(idx).filter(|it| it.session.must_go_on()) {
+            connection.abandon();
+            connection.charge(&self.shared.node.held, &self.shared.node.clients);
+            return self.enqueue(idx);
+        }
         if let Some(mut connection) = self.connections.remove(idx) {
             if connection.linger.is_none() {
                 end(&mut connection, &self.shared);
@@ -142,7 +160,7 @@ impl Worker {
         let Some(connection) = self.connections.get(idx) else { return };
         let is_silent = connection.is_blocked()
             || connection.session.is_between_requests() && !connection.session.awaits_room();
-        if is_silent || connection.linger.is_some() {
+        if is_silent || connection.linger.is_some() || connection.session.must_go_on() {
             return self.close(idx);
         }
         let mut out = Output::at(now);

@@ -170,6 +170,8 @@ pub(crate) struct Connection {
     pace: Pace,
     /// When it is closed, if all that is left is to drop what its client still sends.
     pub(crate) linger: Option<Linger>,
+    /// Whether it is closed for its client, and stays only until its last command has come to an end.
+    is_abandoned: bool,
 }
 
 /// What a flush left.
@@ -201,12 +203,27 @@ impl Connection {
             active: now,
             pace: Pace::new(now),
             linger: None,
+            is_abandoned: false,
         }
     }
 
     /// Whether answers wait to be sent.
     pub(crate) fn is_blocked(&self) -> bool {
         !self.unsent.is_empty()
+    }
+
+    /// Parts with the client; the session stays.
+    pub(crate) fn abandon(&mut self) {
+        self.is_abandoned = true;
+        self.unsent.clear();
+        self.unsent_len = 0;
+        // One that was reset has ended already.
+        drop(self.stream.end_writing());
+    }
+
+    /// Whether nothing is read of it or sent to it any more.
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.is_abandoned
     }
 
     /// Whether there is nothing to do for it but to read what has come.

@@ -337,6 +337,9 @@ impl Worker {
         if !std::mem::replace(&mut connection.is_queued, false) {
             return;
         }
+        if connection.is_abandoned() {
+            return self.go_on(idx, now);
+        }
         if connection.is_blocked() {
             let flushed = connection.flush(now.instant);
             connection.charge(&self.shared.node.held, &self.shared.node.clients);
@@ -344,7 +347,7 @@ impl Worker {
                 return self.close(idx);
             }
             if flushed == Flushed::Blocked {
-                return;
+                return self.go_on(idx, now);
             }
         }
         let awaits_replies = connection.session.awaits_replies();
@@ -445,7 +448,7 @@ impl Worker {
             return self.close(idx);
         }
         if connection.is_blocked() {
-            return;
+            return self.go_on(idx, now);
         }
         if connection.session.care_at().is_some() {
             self.keep_waiting(idx);

@@ -1,12 +1,13 @@
 //! `RENAME`, `COPY`, `MSETNX` and `WATCH` on keys of several nodes.
 
 use std::sync::Barrier;
+use std::time::Instant;
 
 use ringhold::Node;
 
 use crate::cluster::{await_all, replicated};
 use crate::routing::{http, resp, trio, with_lost_slots};
-use crate::{Client, send};
+use crate::{Client, DEADLINE, send};
 
 /// Keys of different slots that `node` is the primary of.
 fn keys_of<const N: usize>(node: &Node) -> [String; N] {
@@ -215,5 +216,62 @@ fn an_mset_without_its_last_value_writes_nothing() {
     check(client, &format!("MULTI; {mset}; EXEC"), &format!("{queued}; {refusal}"));
     check(client, &format!("WATCH {a}; MULTI; {mset}; EXEC"), &format!("+OK; {queued}; {refusal}"));
     check(client, &format!("EXISTS {a} {b}"), ":0");
+    nodes.into_iter().for_each(Node::stop);
+}
+
+/// Asks until a command is answered with this line.
+#[track_caller]
+#[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
+fn await_line(client: &mut Client, command: &str, expected: &str) {
+    let start = Instant::now();
+    loop {
+        client.send(format!("{command}\r\n"));
+        let line = client.line();
+        if line == expected {
+            return;
+        }
+        assert!(start.elapsed() < DEADLINE, "{command}: {line}");
+    }
+}
+
+/// Sends a command, and returns once it has begun: a socket that is closed with unread bytes is reset.
+fn send_and_reset(mut client: Client, commands: &str) {
+    client.send(format!("PING\r\n{}\r\n", commands.replace("; ", "\r\n")));
+    assert_eq!(client.stream.peek(&mut [0]).expect("the node answers"), 1);
+}
+
+#[test]
+fn a_command_in_rounds_runs_to_its_end_when_its_client_is_gone() {
+    let nodes = trio();
+    let [[c], [a], [b]] = nodes.each_ref().map(keys_of);
+    let other = &mut resp(&nodes[0]);
+    for _ in 0..10 {
+        let mut client = resp(&nodes[0]);
+        check(&mut client, &format!("WATCH {a}"), "+OK");
+        send_and_reset(client, &format!("MULTI; INCR {a}; INCR {b}; EXEC"));
+        await_line(other, &format!("EXISTS {a} {b}"), ":2");
+        send_and_reset(resp(&nodes[0]), &format!("RENAME {a} {c}"));
+        await_line(other, &format!("EXISTS {a}"), ":0");
+        check(other, &format!("DEL {b} {c}"), ":2");
+        send_and_reset(resp(&nodes[0]), &format!("MSETNX {a} 1 {b} 1"));
+        await_line(other, &format!("EXISTS {a} {b}"), ":2");
+        check(other, &format!("DEL {a} {b}"), ":2");
+    }
+    other.await_info("connected_clients:1");
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn a_command_in_rounds_runs_to_its_end_while_its_client_does_not_read() {
+    const COUNT: usize = 8;
+    let nodes = trio();
+    let [[big], [a], [b]] = nodes.each_ref().map(keys_of);
+    let (client, other) = (&mut resp(&nodes[0]), &mut resp(&nodes[0]));
+    check(client, &format!("SETRANGE {big} 3999999 x; WATCH {a}"), ":4000000; +OK");
+    let reads = format!("GET {big}\r\n").repeat(COUNT);
+    client.send(format!("{reads}MULTI\r\nINCR {a}\r\nINCR {b}\r\nEXEC\r\n"));
+    await_line(other, &format!("EXISTS {a} {b}"), ":2");
+    (0..COUNT).for_each(|_| assert_eq!(client.bulk().len(), 4_000_000));
+    client.expect("+OK\r\n+QUEUED\r\n+QUEUED\r\n*2\r\n:1\r\n:1\r\n");
     nodes.into_iter().for_each(Node::stop);
 }
