@@ -13,6 +13,7 @@
 mod balancer;
 mod batch;
 mod body;
+mod change;
 mod changes;
 mod cluster;
 mod events;

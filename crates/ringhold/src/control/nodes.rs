@@ -1,7 +1,7 @@
 //! What an operator does with a cluster over HTTP: nodes come in, get another weight or zone, are drained, go; settings change.
 //!
 //! Each request becomes commands for the metadata leader. They may be lost on the way, so each is sent again until the map
-//! says that it was done; what moves after that is followed as an operation.
+//! says that it was done; what moves after that is followed as an operation. One that is cancelled is taken back in the same way.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -21,6 +21,7 @@ use ringhold_wire::http::routes::{Resource, name_of};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
+use super::change::{Change, has_others};
 use super::moved::Phase;
 use super::namespaces::Ack;
 use super::operations::{Operation, Subject};
@@ -41,6 +42,17 @@ const LOOKS_PER_COMMAND: usize = 4;
 const FAREWELL_MAX: Duration = Duration::from_secs(5);
 /// How long a request waits for its end before it is answered with an operation.
 const PATIENCE: Duration = Duration::from_millis(200);
+
+/// How the following of slots has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Followed {
+    /// They are where they belong.
+    AtRest,
+    /// Somebody has cancelled the operation.
+    Cancelled,
+    /// Somebody wants something else by now, or this node is no member any more.
+    Replaced,
+}
 
 /// A standby node that is to take its share.
 #[derive(Deserialize)]
@@ -75,18 +87,6 @@ struct ClusterChange {
 
 /// A zone is longer than [`ZONE_LEN_MAX`].
 struct ZoneTooLong;
-
-/// A change of the map, and what comes of it.
-pub(super) struct Change {
-    pub(super) kind: &'static str,
-    pub(super) node: Option<String>,
-    /// What moves slots, in this order; empty: they move already, or are where they belong.
-    pub(super) first: Vec<Command>,
-    /// What is done once they have moved.
-    pub(super) last: Option<Command>,
-    /// Slots whose only copy is lost by it.
-    pub(super) lost: usize,
-}
 
 impl State {
     /// Answers what changes the cluster.
@@ -241,12 +241,15 @@ impl State {
 
     /// Begins a change, and answers with its operation: 200 when it is over at once, else 202.
     pub(super) async fn change(self: &Arc<Self>, change: Change) -> Reply {
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let back = change.way_back(&view.map);
         let subject =
             Subject::Slots { kind: change.kind, node: change.node.clone(), lost: change.lost };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
             return self.problem(503, "too-many-operations", "wait for one of those that go on");
         };
-        let task = tokio::spawn(Arc::clone(self).carry_through(change, Arc::clone(&operation)));
+        let task =
+            tokio::spawn(Arc::clone(self).carry_through(change, back, Arc::clone(&operation)));
         let has_ended = tokio::time::timeout(PATIENCE, task).await.is_ok();
         let mut reply = json_reply(&operation.json(self.now()));
         if !has_ended {
@@ -258,18 +261,28 @@ impl State {
         reply
     }
 
-    async fn carry_through(self: Arc<Self>, change: Change, operation: Arc<Operation>) {
-        let mut is_done = self.ask_for(&change.first, &operation).await
-            && self.await_rest(&change, &operation).await;
-        if is_done {
-            operation.moved.lock().phase = Phase::Ending;
-            self.await_farewell(change.last.as_ref()).await;
-            is_done = self.ask_for(change.last.as_slice(), &operation).await;
-        }
-        if is_done {
-            operation.complete();
+    async fn carry_through(
+        self: Arc<Self>,
+        change: Change,
+        back: Vec<Command>,
+        operation: Arc<Operation>,
+    ) {
+        if self.ask_for(&change.first, &operation).await {
+            match self.await_rest(&change, &back, &operation).await {
+                Followed::AtRest => self.finish(&change, &operation).await,
+                Followed::Cancelled => drop(self.ask_for(&back, &operation).await),
+                Followed::Replaced => {}
+            }
         }
         operation.end(self.now());
+    }
+
+    /// Does what is left of a change once its slots have moved.
+    async fn finish(&self, change: &Change, operation: &Operation) {
+        self.await_farewell(change.last.as_ref()).await;
+        if self.ask_for(change.last.as_slice(), operation).await {
+            operation.complete();
+        }
     }
 
     /// Sends commands, each until the map shows it; false: nobody wants that any more.
@@ -284,11 +297,14 @@ impl State {
 
     async fn ask_for_one(&self, command: &Command, operation: &Operation) -> bool {
         for look in 0.. {
-            let Some(view) = self.shared.board.view().filter(|_| !operation.is_cancelled()) else {
-                return false;
-            };
+            let Some(view) = self.shared.board.view() else { return false };
             if !view.map.is_changed_by(0, command) {
                 return true;
+            }
+            // Of a node that is heard the leader never accepts that. Any other command may be on its way, and can be taken back only
+            // once it has arrived.
+            if operation.is_cancelled() && matches!(command, Command::DeclareDead { .. }) {
+                return false;
             }
             if look % LOOKS_PER_COMMAND == 0 {
                 self.shared.shards.post.operate(command.clone());
@@ -298,26 +314,28 @@ impl State {
         false
     }
 
-    /// Follows the slots until they are where they belong; false: nobody wants that any more.
-    async fn await_rest(&self, change: &Change, operation: &Operation) -> bool {
-        let Some(view) = self.shared.board.view() else { return false };
+    /// Follows the slots until they are where they belong, or nobody wants that any more.
+    async fn await_rest(
+        &self,
+        change: &Change,
+        back: &[Command],
+        operation: &Operation,
+    ) -> Followed {
+        let Some(view) = self.shared.board.view() else { return Followed::Replaced };
         let mut progress = Progress::of(self.now().instant, &view.map);
         let lens = self.slot_lens(&view.map);
         let is_led = || self.shared.board.keepers().is_led;
         let total = progress.left(self.now().instant, &view.map, is_led());
         operation.slots_total.store(u16::try_from(total).unwrap_or(u16::MAX), Relaxed);
         loop {
-            let Some(view) = self.shared.board.view().filter(|_| !operation.is_cancelled()) else {
-                return false;
-            };
+            let Some(view) = self.shared.board.view() else { return Followed::Replaced };
             let is_to_come = |commands: &[Command]| {
                 commands.iter().any(|command| view.map.is_changed_by(0, command))
             };
             // A node that leaves may be gone already.
             let is_gone = change.last.is_some() && !is_to_come(change.last.as_slice());
             if !is_gone && is_to_come(&change.first) {
-                // Somebody wants something else by now.
-                return false;
+                return Followed::Replaced;
             }
             let now = self.now().instant;
             let left = progress.left(now, &view.map, is_led());
@@ -325,7 +343,16 @@ impl State {
             let done = total.saturating_sub(left);
             operation.slots_done.store(u16::try_from(done).unwrap_or(u16::MAX), Relaxed);
             if left == 0 {
-                return true;
+                operation.moved.lock().phase = Phase::Ending;
+            }
+            let phase = operation.moved.lock().phase;
+            match change.why_final(back, &view.map, phase) {
+                Some(why) => operation.make_final(why),
+                None if operation.is_cancelled() => return Followed::Cancelled,
+                None => {}
+            }
+            if left == 0 {
+                return Followed::AtRest;
             }
             self.look_again(&view.map).await;
             let is_copied = |map: &Map| map.configs().all(|(config, _)| config.filling.is_empty());
@@ -394,11 +421,6 @@ pub(super) fn find<'m>(map: &'m Map, id: &str) -> Option<(NodeId, &'m NodeRecord
     let name = name_of(id);
     let mut nodes = map.nodes();
     nodes.find(|(node, record)| Some(node.0) == number || *record.name.as_str() == *name)
-}
-
-/// Whether any other node takes data.
-fn has_others(map: &Map, node: NodeId) -> bool {
-    map.nodes().any(|(other, record)| other != node && record.takes_data())
 }
 
 /// Whether an operator has let the node go, and it is gone.

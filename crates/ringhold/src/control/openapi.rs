@@ -266,6 +266,7 @@ fn operations() -> Map<String, Value> {
                 "id": text, "kind": { "enum": ["clear", "add", "drain", "remove", "weight", "zone", "settings", "rebalance"] },
                 "namespace": text, "prefix": bytes, "node": { "type": ["string", "null"] }, "slots_lost": count,
                 "state": { "enum": ["running", "done", "cancelled"] },
+                "cannot_cancel": { "type": ["string", "null"], "description": "why it cannot be taken back any more" },
                 "slots_done": count, "slots_total": count, "deleted": count,
                 "started_ms": count, "elapsed_ms": count,
                 "remaining_ms": known, "bytes_done": known, "bytes_total": known, "bytes_per_s": known,

@@ -21,6 +21,17 @@ const RUNNING: u8 = 0;
 const DONE: u8 = 1;
 const CANCELLED: u8 = 2;
 
+/// Whether an operation is cancelled, or can be.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cancel {
+    /// It can be.
+    Possible,
+    /// Somebody wants that.
+    Wanted,
+    /// It cannot be taken back, for this reason.
+    Refused(&'static str),
+}
+
 /// What an operation is about.
 #[derive(Clone, Debug)]
 pub(super) enum Subject {
@@ -56,7 +67,7 @@ pub(super) struct Operation {
     pub(super) moved: Mutex<Moved>,
     state: AtomicU8,
     ended_ms: AtomicU64,
-    is_cancelled: AtomicBool,
+    cancel: Mutex<Cancel>,
     is_complete: AtomicBool,
 }
 
@@ -73,7 +84,26 @@ impl Operation {
 
     /// Whether somebody wants it to end.
     pub(super) fn is_cancelled(&self) -> bool {
-        self.is_cancelled.load(Relaxed)
+        *self.cancel.lock() == Cancel::Wanted
+    }
+
+    /// Has it end at its next step, unless it cannot be taken back; false when it has ended already.
+    pub(super) fn cancel(&self) -> bool {
+        let mut cancel = self.cancel.lock();
+        if *cancel == Cancel::Possible {
+            *cancel = Cancel::Wanted;
+        }
+        self.is_running()
+    }
+
+    /// Has it go on to its end whoever cancels it, or just has.
+    pub(super) fn make_final(&self, why: &'static str) {
+        *self.cancel.lock() = Cancel::Refused(why);
+    }
+
+    /// Why it cannot be cancelled; `None`: it can.
+    fn why_final(&self) -> Option<&'static str> {
+        if let Cancel::Refused(why) = *self.cancel.lock() { Some(why) } else { None }
     }
 
     /// Every slot is done.
@@ -126,6 +156,7 @@ impl Operation {
                 json["kind"] = (*kind).into();
                 json["node"] = node.as_deref().into();
                 json["slots_lost"] = (*lost).into();
+                json["cannot_cancel"] = self.why_final().filter(|_| state == "running").into();
                 let moved = self.moved.lock();
                 json["phase"] = (state == "running").then(|| moved.phase.name()).into();
                 json["bytes_done"] = moved.bytes.map(|(done, _)| done).into();
@@ -184,7 +215,7 @@ impl Operations {
             moved: Mutex::default(),
             state: AtomicU8::new(RUNNING),
             ended_ms: AtomicU64::new(0),
-            is_cancelled: AtomicBool::new(false),
+            cancel: Mutex::new(Cancel::Possible),
             is_complete: AtomicBool::new(false),
         });
         rows.push_back(Arc::clone(&operation));
@@ -199,11 +230,5 @@ impl Operations {
     /// The operation of this id.
     pub(super) fn get(&self, id: &str) -> Option<Arc<Operation>> {
         self.rows.lock().iter().find(|row| row.id() == id).cloned()
-    }
-
-    /// Has an operation end at its next step; false when it has ended already.
-    pub(super) fn cancel(operation: &Operation) -> bool {
-        operation.is_cancelled.store(true, Relaxed);
-        operation.is_running()
     }
 }

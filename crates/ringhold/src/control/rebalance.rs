@@ -10,8 +10,8 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use serde_json::{Value, json};
 
+use super::change::Change;
 use super::moved::SlotLens;
-use super::nodes::Change;
 use super::routes::{Reply, State, json_reply};
 use super::target;
 

@@ -69,6 +69,6 @@ impl State {
             return Some(self.nothing_to_cancel());
         }
         let after = self.told_operations(id).await.and_then(find);
-        Some(json_reply(&after.unwrap_or(operation)))
+        Some(self.cancelled(&after.unwrap_or(operation)))
     }
 }

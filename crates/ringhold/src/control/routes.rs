@@ -54,7 +54,7 @@ impl State {
         let told = Arc::clone(&operations);
         shared.node.operations.told_by(move |cancelled, now| {
             if let Some(operation) = told.get(cancelled) {
-                Operations::cancel(&operation);
+                operation.cancel();
             }
             told.json(now).iter().map(Value::to_string).collect()
         });
@@ -187,10 +187,21 @@ impl State {
                 "it never was, or ended long ago, or its node did",
             );
         };
-        if is_to_end && !Operations::cancel(&operation) {
+        if !is_to_end {
+            return json_reply(&operation.json(self.now()));
+        }
+        if !operation.cancel() {
             return self.nothing_to_cancel();
         }
-        json_reply(&operation.json(self.now()))
+        self.cancelled(&operation.json(self.now()))
+    }
+
+    /// Answers who has cancelled an operation, given what it is since.
+    pub(super) fn cancelled(&self, operation: &Value) -> Reply {
+        match operation["cannot_cancel"].as_str() {
+            Some(why) => self.problem(409, "cannot-cancel", why),
+            None => json_reply(operation),
+        }
     }
 
     pub(super) fn nothing_to_cancel(&self) -> Reply {

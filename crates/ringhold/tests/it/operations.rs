@@ -10,7 +10,7 @@ use ringhold_types::slot::SLOTS;
 use serde_json::Value;
 
 use crate::cluster::{await_all, named, start};
-use crate::routing::trio;
+use crate::routing::{http, resp, trio};
 use crate::{Client, DEADLINE, send};
 
 const ALL: usize = SLOTS as usize;
@@ -24,18 +24,25 @@ fn ask(client: &mut Client, line: &str, body: &str) -> (u16, Value) {
 
 /// Asks for a change, and waits until its operation is done.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
 fn change(client: &mut Client, line: &str, body: &str) -> Value {
-    let (status, mut operation) = ask(client, line, body);
+    let (status, operation) = ask(client, line, body);
     assert!(matches!(status, 200 | 202), "{line}: {status} {operation}");
+    let operation = await_end(client, operation);
+    assert_eq!(operation["state"], "done", "{line}: {operation}");
+    assert_eq!(operation["slots_done"], operation["slots_total"], "{operation}");
+    operation
+}
+
+/// What an operation is once it has ended.
+#[track_caller]
+#[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
+fn await_end(client: &mut Client, mut operation: Value) -> Value {
     let (start, id) = (Instant::now(), operation["id"].as_str().expect("a number").to_owned());
     while operation["state"] == "running" {
-        assert!(start.elapsed() < DEADLINE, "{line}: {operation}");
+        assert!(start.elapsed() < DEADLINE, "{operation}");
         std::thread::park_timeout(Duration::from_millis(5));
         operation = ask(client, &format!("GET /v1/cluster/operations/{id}"), "").1;
     }
-    assert_eq!(operation["state"], "done", "{operation}");
-    assert_eq!(operation["slots_done"], operation["slots_total"], "{operation}");
     operation
 }
 
@@ -273,4 +280,96 @@ fn who_follows_redirections_is_not_sent_to_and_fro_while_slots_move() {
     // A third of them each time that a node comes or goes, if a round is quick.
     assert!(moved > 50, "{moved}");
     nodes.into_iter().for_each(Node::stop);
+}
+
+/// Fills a cluster, and has copies made so slowly that no operation that needs them ends.
+fn slow_down(node: &Node) {
+    let mut client = resp(node);
+    for number in 0..300 {
+        client.check(&format!("SETRANGE k{number} 29999 x\r\n"), ":30000\r\n");
+    }
+    change(&mut http(node), "PATCH /v1/cluster", r#"{"transfer_rate":10000}"#);
+}
+
+/// Begins a change that takes long; the request that cancels it.
+#[track_caller]
+fn begin(client: &mut Client, line: &str, body: &str) -> String {
+    let (status, operation) = ask(client, line, body);
+    assert_eq!(status, 202, "{line}: {operation}");
+    format!("DELETE /v1/cluster/operations/{}", operation["id"].as_str().expect("a text"))
+}
+
+/// Begins a change at the first node and cancels it at the second; the cluster is then to be as it was.
+#[track_caller]
+fn check_cancelled([first, second]: [&Node; 2], line: &str, body: &str) {
+    let (client, other) = (&mut http(first), &mut http(second));
+    let described = |client: &mut Client| {
+        let cluster = ask(client, "GET /v1/cluster?slots=false", "").1;
+        let nodes = cluster["nodes"].as_array().expect("a list").iter();
+        let nodes =
+            nodes.map(|node| ["alive", "state", "weight", "zone"].map(|it| node[it].clone()));
+        (nodes.collect::<Vec<_>>(), cluster["settings"].clone())
+    };
+    let before = described(client);
+    let (status, operation) = ask(other, &begin(client, line, body), "");
+    assert_eq!(status, 200, "{line} {body}: {operation}");
+    assert_eq!(await_end(client, operation)["state"], "cancelled", "{line} {body}");
+    assert_eq!(described(client), before, "{line} {body}");
+}
+
+#[track_caller]
+fn check_cancelled_of_three(line: &str, body: &str) {
+    let nodes = trio();
+    slow_down(&nodes[0]);
+    check_cancelled([&nodes[0], &nodes[1]], line, body);
+    nodes.into_iter().for_each(Node::abandon);
+}
+
+#[test]
+fn a_node_whose_drain_is_cancelled_is_active_again() {
+    check_cancelled_of_three("PATCH /v1/cluster/nodes/c", r#"{"drain":true}"#);
+}
+
+#[test]
+fn a_node_whose_removal_is_cancelled_stays() {
+    check_cancelled_of_three("DELETE /v1/cluster/nodes/c", "");
+    check_cancelled_of_three("DELETE /v1/cluster/nodes/c?mode=dead", "");
+}
+
+#[test]
+fn a_cancelled_change_of_a_share_or_of_settings_is_taken_back() {
+    check_cancelled_of_three("PATCH /v1/cluster/nodes/c", r#"{"weight":3,"zone":"z"}"#);
+    check_cancelled_of_three("PATCH /v1/cluster", r#"{"replicas":3,"ack":"relaxed"}"#);
+}
+
+#[test]
+fn a_node_whose_adding_is_cancelled_is_a_standby_node_again() {
+    let first = start("a", &[]);
+    slow_down(&first);
+    let standby = Settings { is_standby: true, ..named("b", &[&first]) };
+    let second = Node::start(&standby).expect("it starts");
+    let new = format!(r#"{{"peer":"{}","weight":2,"zone":"z"}}"#, second.peer());
+    check_cancelled([&first, &first], "POST /v1/cluster/nodes", &new);
+    await_all(&[&first], "it holds nothing", |cluster| cluster.nodes[1].copies == 0);
+    [second, first].into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn what_cannot_be_taken_back_is_not_cancelled() {
+    let [first, second, third] = trio();
+    slow_down(&first);
+    third.abandon();
+    await_all(&[&first, &second], "c is missed", |cluster| !cluster.nodes[2].is_alive);
+    for (line, why) in [
+        ("DELETE /v1/cluster/nodes/c?mode=dead", "declared dead"),
+        ("POST /v1/cluster/rebalance", "by itself"),
+    ] {
+        let cancel = begin(&mut http(&first), line, "");
+        for node in [&first, &second] {
+            let (status, problem) = ask(&mut http(node), &cancel, "");
+            assert_eq!((status, &problem["code"]), (409, &"cannot-cancel".into()), "{problem}");
+            assert!(problem["detail"].as_str().is_some_and(|it| it.contains(why)), "{problem}");
+        }
+    }
+    [second, first].into_iter().for_each(Node::abandon);
 }

@@ -226,7 +226,7 @@ pub(super) const ROUTES: [Route; 19] = [
         path: "/v1/cluster/operations/{id}",
         method: "delete",
         id: "cancelOperation",
-        about: "Cancels an operation; what is done stays done.",
+        about: "Cancels an operation: deleted keys stay deleted, and a change of the cluster is taken back, or 409 says why it cannot be.",
         parameters: &[path("id", "the id of the operation")],
         takes: Body::None,
         answers: &[(200, "it ends at its next step", Body::Json("Operation"))],
