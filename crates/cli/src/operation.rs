@@ -28,6 +28,9 @@ pub(crate) fn change(
     };
     let mut operation: Value = serde_json::from_slice(&answer.body).context("the answer")?;
     let path = format!("/v1/cluster/operations/{}", operation["id"].as_str().unwrap_or_default());
+    // At once: who reads them may want to cancel.
+    let warnings = operation["warnings"].as_array().into_iter().flatten();
+    warnings.filter_map(Value::as_str).for_each(|warning| say(&format!("warning: {warning}")));
     // It shows itself on a terminal alone.
     let bar = ProgressBar::new(count(&operation, "slots_total"));
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos} of {len} slots{msg}, {eta} left")?);

@@ -477,6 +477,8 @@ fn a_node_that_died_is_removed_and_nobody_waits_for_it() {
         std::thread::park_timeout(LOOK_PERIOD);
     }
     b.await_value("greeting", "hello");
+    let (code, text) = ringhold(&b, &["cluster", "set", "replicas=3"]);
+    assert!(code == Some(0) && text.contains("warning: slots will have 2 of 3 copies"), "{text}");
 }
 
 #[test]

@@ -1,13 +1,17 @@
-//! A change of the map that an operator wants, and what takes it back.
+//! A change of the map that an operator wants, what it risks, and what takes it back.
 
 use std::sync::Arc;
 
 use ringhold_cluster::command::Command;
 use ringhold_cluster::map::Map;
 use ringhold_cluster::node::NodeState;
-use ringhold_types::id::NodeId;
+use ringhold_types::id::{MapIdx, NodeId};
 
 use super::moved::Phase;
+
+/// Without `auto_reset` no lease ends what a node serves alone ([`ringhold_cluster::view::View::has_meta_lease`]).
+const MAY_BE_ALIVE: &str = "auto_reset is off: if the node is only cut off, it goes on serving the slots that only it has, \
+    and what its clients write there is lost: make sure that its process has ended";
 
 /// A change of the map, and what comes of it.
 pub(super) struct Change {
@@ -22,6 +26,26 @@ pub(super) struct Change {
 }
 
 impl Change {
+    /// What its operator is to know, given the map before it.
+    pub(super) fn warnings(&self, before: &Map) -> Vec<String> {
+        let mut after = before.clone();
+        after.apply(MapIdx(before.idx.0 + 1), 0, &self.first);
+        let missing = |map: &Map| usize::from(map.settings.replicas).saturating_sub(map.takers());
+        let mut warnings = Vec::new();
+        // A node that is dead was missing before, but might have come back.
+        if missing(&after) > if self.kind == "remove" { 0 } else { missing(before) } {
+            let (copies, wanted) = (after.takers(), after.settings.replicas);
+            warnings.push(format!(
+                "slots will have {copies} of {wanted} copies, since no more nodes take data: add a node, or lower replicas"
+            ));
+        }
+        let is_dead = matches!(self.first.first(), Some(Command::DeclareDead { .. }));
+        if is_dead && !before.settings.is_auto_reset {
+            warnings.push(MAY_BE_ALIVE.to_owned());
+        }
+        warnings
+    }
+
     /// The commands that take it back, given the map before it.
     pub(super) fn way_back(&self, before: &Map) -> Vec<Command> {
         let changing = self.first.iter().filter(|command| before.is_changed_by(0, command));

@@ -243,8 +243,8 @@ impl State {
     pub(super) async fn change(self: &Arc<Self>, change: Change) -> Reply {
         let Some(view) = self.shared.board.view() else { return self.no_member() };
         let back = change.way_back(&view.map);
-        let subject =
-            Subject::Slots { kind: change.kind, node: change.node.clone(), lost: change.lost };
+        let (node, warnings) = (change.node.clone(), change.warnings(&view.map));
+        let subject = Subject::Slots { kind: change.kind, node, lost: change.lost, warnings };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
             return self.problem(503, "too-many-operations", "wait for one of those that go on");
         };

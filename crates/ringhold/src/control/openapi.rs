@@ -266,6 +266,10 @@ fn operations() -> Map<String, Value> {
                 "id": text, "kind": { "enum": ["clear", "add", "drain", "remove", "weight", "zone", "settings", "rebalance"] },
                 "namespace": text, "prefix": bytes, "node": { "type": ["string", "null"] }, "slots_lost": count,
                 "state": { "enum": ["running", "done", "cancelled"] },
+                "warnings": {
+                    "type": "array", "items": text,
+                    "description": "what a change risks: fewer copies than replicas afterwards, or that a node removed as dead goes on serving while auto_reset is off",
+                },
                 "cannot_cancel": { "type": ["string", "null"], "description": "why it cannot be taken back any more" },
                 "slots_done": count, "slots_total": count, "deleted": count,
                 "started_ms": count, "elapsed_ms": count,

@@ -50,6 +50,8 @@ pub(super) enum Subject {
         node: Option<String>,
         /// The slots whose only copy is lost by it.
         lost: usize,
+        /// What its operator is to know, a sentence each.
+        warnings: Vec<String>,
     },
 }
 
@@ -152,10 +154,11 @@ impl Operation {
                 json["prefix"] = bytes_json("value", prefix);
                 json["deleted"] = self.deleted.load(Relaxed).into();
             }
-            Subject::Slots { kind, node, lost } => {
+            Subject::Slots { kind, node, lost, warnings } => {
                 json["kind"] = (*kind).into();
                 json["node"] = node.as_deref().into();
                 json["slots_lost"] = (*lost).into();
+                json["warnings"] = warnings.as_slice().into();
                 json["cannot_cancel"] = self.why_final().filter(|_| state == "running").into();
                 let moved = self.moved.lock();
                 json["phase"] = (state == "running").then(|| moved.phase.name()).into();

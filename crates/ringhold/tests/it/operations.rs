@@ -373,3 +373,26 @@ fn what_cannot_be_taken_back_is_not_cancelled() {
     }
     [second, first].into_iter().for_each(Node::abandon);
 }
+
+#[test]
+fn a_change_warns_of_too_few_copies_and_of_a_node_that_may_be_alive() {
+    let [first, second, third] = trio();
+    let client = &mut http(&first);
+    let mut check = |line: &str, body: &str, expected: &[&str]| {
+        let operation = change(client, line, body);
+        let warnings = operation["warnings"].as_array().expect("a list");
+        let has = |(warning, word): (&Value, &&str)| warning.to_string().contains(word);
+        assert_eq!(warnings.len(), expected.len(), "{operation}");
+        assert!(warnings.iter().zip(expected).all(has), "{operation}");
+    };
+    let (removal, few) = ("DELETE /v1/cluster/nodes/c?mode=dead", "1 of 2 copies");
+    third.abandon();
+    await_all(&[&first, &second], "c is missed", |cluster| !cluster.nodes[2].is_alive);
+    check("PATCH /v1/cluster", r#"{"auto_reset":false}"#, &[]);
+    check(removal, "", &["cut off"]);
+    check("PATCH /v1/cluster", r#"{"auto_reset":true,"replicas":3}"#, &["2 of 3 copies"]);
+    check("PATCH /v1/cluster", r#"{"replicas":2}"#, &[]);
+    check("PATCH /v1/cluster/nodes/b", r#"{"drain":true}"#, &[few]);
+    check(removal, "", &[few]);
+    [second, first].into_iter().for_each(Node::stop);
+}

@@ -89,7 +89,11 @@ pub(super) const ROUTES: [Route; 19] = [
                 Kind::Word(&["drain", "dead"]),
                 "drain: others take over its data first; dead: it will not return, which is believed once it is silent",
             ),
-            query("force", Kind::Boolean, "true: also when it has the only copy of some keys"),
+            query(
+                "force",
+                Kind::Boolean,
+                "true: with mode=dead, also when it has the only copy of some keys",
+            ),
         ],
         takes: Body::None,
         answers: CHANGED,
