@@ -8,8 +8,9 @@
 //! those of many would.
 //!
 //! Bounds: a connection with [`REPLIES_MAX`] replies here, or [`TEXT_LEN_MAX`] bytes of them, executes nothing more until
-//! some have left.
+//! some have left. What other members answer is bounded in [`long`].
 
+mod long;
 mod parts;
 #[cfg(test)]
 mod tests;
@@ -26,6 +27,8 @@ use ringhold_wire::resp::Protocol;
 
 use crate::forward::Outcome;
 use crate::output::{Insert, Output};
+use long::ANSWERS_LEN_MAX;
+pub(crate) use long::{Claim, Resume};
 use parts::DESERTED;
 pub(crate) use parts::{Part, Parts, Route, Running};
 
@@ -230,6 +233,10 @@ pub(crate) struct Backlog {
     asked: usize,
     /// The bytes of requests that may have to be sent again.
     frames_len: usize,
+    /// The bytes that other members have answered.
+    answers_len: usize,
+    /// Whether any request was put off since it was last empty.
+    has_put_off: bool,
 }
 
 /// How a client is told what no shard says.
@@ -246,6 +253,7 @@ impl Backlog {
         self.count >= REPLIES_MAX
             || self.text.len() >= TEXT_LEN_MAX
             || self.frames_len >= FRAMES_LEN_MAX
+            || self.answers_len >= ANSWERS_LEN_MAX
     }
 
     /// Whether no reply is here.
@@ -255,7 +263,12 @@ impl Backlog {
 
     /// The bytes that it takes.
     pub(crate) fn held_len(&self) -> usize {
-        self.text.len() + self.frames_len
+        self.text.len() + self.frames_len + self.answers_len
+    }
+
+    /// Those of them that other members have answered.
+    pub(crate) fn answers_len(&self) -> usize {
+        self.answers_len
     }
 
     /// Whether a request is with other members.
@@ -429,7 +442,12 @@ impl Backlog {
     pub(crate) fn answer(&mut self, number: u32, map: MapIdx, outcome: Outcome<'_>) -> bool {
         let found = self.find(number);
         let parts = found.and_then(|(reply, part)| Some((reply.waiting.waits.others_mut()?, part)));
-        parts.is_some_and(|(parts, part)| parts.answer(part, map, outcome))
+        let Some((parts, part)) = parts else { return false };
+        let before = parts.answered_len;
+        let is_awaited = parts.answer(part, map, outcome);
+        self.answers_len += parts.answered_len - before;
+        self.has_put_off |= matches!(outcome, Outcome::Later);
+        is_awaited
     }
 
     /// What was to be sent with this ticket was not, and will not be. Whether the session is to be looked at.
@@ -455,12 +473,13 @@ impl Backlog {
         if self.has_asked() {
             for reply in self.replies.iter_mut().filter(|reply| !reply.is_over()) {
                 if let Some(parts) = reply.waiting.waits.others_mut() {
-                    parts.look((now, reply.since), view, &mut send);
+                    parts.look((now, &mut reply.since), view, &mut send);
                 }
             }
         }
         while let Some(at) = self.replies.iter().position(|reply| !reply.is_over())
             && now.since(self.replies[at].since) >= ACK_TIMEOUT
+            && !self.replies[at].waiting.waits.others().is_some_and(Parts::are_put_off)
         {
             if let Waits::Writes { .. } = self.replies[at].waiting.waits {
                 // Some of them may be over.
@@ -489,7 +508,9 @@ impl Backlog {
         self.count -= 1;
         self.asked -= 1;
         self.frames_len -= reply.held_len;
-        if let Waits::Others(parts) = reply.waiting.waits { Some(parts) } else { None }
+        let Waits::Others(parts) = reply.waiting.waits else { return None };
+        self.answers_len -= parts.answered_len;
+        Some(parts)
     }
 
     /// When to look at it again, whatever comes.
@@ -517,6 +538,7 @@ impl Backlog {
                 // Each part knows what it means that its time is over.
                 (_, Waits::Others(parts)) => {
                     self.asked -= 1;
+                    self.answers_len -= parts.answered_len;
                     parts.answer_client(words, is_head, out);
                 }
                 (Some(fault), _) => words.fault(fault, is_head, out),

@@ -49,6 +49,10 @@ pub trait Cells: 'static {
     /// Has a frame of [`crate::forward`] executed by this member, which is `me`, as if another had sent it.
     fn request_here(&self, me: Member, frame: Vec<u8>);
 
+    /// The bytes of long answers ([`crate::forward::long_answer_len`]) that wait here on their way to `to`, which may be this
+    /// member, `me`.
+    fn undelivered_len(&self, to: Member, me: Member) -> usize;
+
     /// The number of shards, a power of two.
     fn count(&self) -> usize;
 

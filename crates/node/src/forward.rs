@@ -26,6 +26,9 @@ pub const GUEST_FIRST: usize = 1 << (WORKER_SHIFT - CONNECTION_SHIFT - 1);
 /// The most bytes of a frame before those of its request or answer: a tag, a ticket, a map, what came of it and for how long, a length.
 const HEAD_LEN_MAX: usize = 1 + 8 + 8 + 1 + 5 + 10;
 
+/// An answer of at most so many bytes needs no room at either end: it takes about as much as the request that waits for it.
+pub const SHORT_LEN_MAX: usize = 1024;
+
 const ASK: u8 = 1;
 const ANSWER: u8 = 2;
 const ASK_LOAN: u8 = 3;
@@ -97,6 +100,8 @@ pub enum Outcome<'a> {
     Lent(u32, &'a [u8]),
     /// It was not executed: another member is the primary, in the map of this index.
     Elsewhere(MapIdx),
+    /// Nothing was changed, and there is no room for its answer now: it is to be asked for again.
+    Later,
 }
 
 /// A frame of the lane for requests.
@@ -118,6 +123,7 @@ pub enum Frame<'a> {
 const DONE: u8 = 0;
 const ELSEWHERE: u8 = 1;
 const LENT: u8 = 2;
+const LATER: u8 = 3;
 
 impl<'a> Frame<'a> {
     /// Its bytes.
@@ -161,6 +167,7 @@ impl<'a> Frame<'a> {
                         out.push(ELSEWHERE);
                         idx.encode(&mut out);
                     }
+                    Outcome::Later => out.push(LATER),
                 }
             }
         }
@@ -189,6 +196,7 @@ impl<'a> Frame<'a> {
                     DONE => Outcome::Done(reader.bytes()?),
                     LENT => Outcome::Lent(u32::decode(&mut reader)?, reader.bytes()?),
                     ELSEWHERE => Outcome::Elsewhere(MapIdx::decode(&mut reader)?),
+                    LATER => Outcome::Later,
                     tag => return Err(Malformed::Unknown { what: "outcome", tag }),
                 };
                 Self::Answer { ticket, map, outcome }
@@ -222,6 +230,12 @@ pub fn ticket_of(frame: &[u8]) -> Option<Ticket> {
     let (&tag, rest) = frame.split_first()?;
     let ticket = Ticket(u64::from_le_bytes(*rest.first_chunk()?));
     matches!(tag, ASK | ASK_LOAN).then_some(ticket)
+}
+
+/// The bytes of a frame that is an answer, and not a short one; of any other 0.
+#[must_use]
+pub fn long_answer_len(frame: &[u8]) -> usize {
+    if frame.len() > SHORT_LEN_MAX && frame.first() == Some(&ANSWER) { frame.len() } else { 0 }
 }
 
 /// Which of `workers` workers a frame of `from` is for: an answer goes to who asked (the number after the last worker's is
@@ -270,6 +284,7 @@ mod tests {
                 map: MapIdx(0),
                 outcome: Outcome::Elsewhere(MapIdx(9)),
             },
+            Frame::Answer { ticket: ask.ticket, map: MapIdx(0), outcome: Outcome::Later },
         ] {
             let bytes = frame.to_bytes();
             assert_eq!(Frame::from_bytes(&bytes), Ok(frame));

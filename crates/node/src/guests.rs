@@ -52,7 +52,7 @@ impl Guests {
         let record = self.record.get_or_insert_with(|| {
             Arc::new(ClientRecord::new(0, "peer:0".into(), "peer:0".into(), now.unix()))
         });
-        let session = Session::guest(ask, Arc::clone(record));
+        let session = Session::guest(from, ask, Arc::clone(record));
         let (ticket, map) = (ask.ticket, ask.map);
         let guest = Some(Box::new(Guest { session, from, ticket, map, answer: Vec::new() }));
         let row = match self.free.pop() {

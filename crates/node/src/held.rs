@@ -7,7 +7,7 @@
 //! half of two long requests would stand in each other's way for good.
 //!
 //! What cannot wait may pass the limit by 128 MiB: the answers of a transaction, which cannot be executed twice, and
-//! those of other members.
+//! those of writes that other members have executed.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 

@@ -8,7 +8,7 @@ pub(crate) mod waiting;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use ringhold_types::id::MapIdx;
+use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::http::decode::Decoder as HttpDecoder;
 use ringhold_wire::resp::decode::Decoder as RespDecoder;
@@ -79,11 +79,28 @@ pub struct Session {
 /// A request of another member that is executed here.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Guest {
+    /// Who asks.
+    pub(crate) from: Member,
     /// It is about the slots that this map gives this member; 0: about those of its keys.
     pub(crate) map: MapIdx,
     /// Another member is to execute it, in the map of this index.
     pub(crate) elsewhere: Option<MapIdx>,
     pub(crate) loan: Loan,
+    pub(crate) answering: Answering,
+}
+
+/// How far the answer of a guest's request is with the room that it needs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Answering {
+    /// It can be dropped: nothing was changed.
+    #[default]
+    Repeatable,
+    /// It cannot be.
+    Final,
+    /// It is long, and counts as undelivered.
+    Counted,
+    /// There is no room for it, and nothing was changed.
+    PutOff,
 }
 
 /// Whether the answer of a guest's request is lent.
@@ -202,7 +219,12 @@ impl Session {
     /// Whether it may hold more than others leave; one that needs it may, as long as no other does.
     pub(crate) fn may_exceed(&mut self, node: &NodeState) -> bool {
         let is_needed = self.is_put_off || self.leftover.len() >= FREE_LEN_MAX;
-        if !self.is_first && is_needed && node.held.go_first() {
+        self.is_first || is_needed && self.go_first(&node.held)
+    }
+
+    /// Has it go first, unless another does; whether it does.
+    fn go_first(&mut self, account: &Held) -> bool {
+        if !self.is_first && account.go_first() {
             (self.is_first, self.is_served) = (true, false);
         }
         self.is_first

@@ -92,6 +92,28 @@ pub(crate) fn is_write(id: CommandId, args: Args<'_>) -> bool {
     command.subcommand(args.get(1)).unwrap_or(command).is_write()
 }
 
+/// What a command does, as far as the length of its answer goes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// It changes nothing: a long answer can be dropped, and asked for again.
+    Read,
+    /// It may change something, and its answer is short.
+    Write,
+    /// It may change something, and answer with a value.
+    Exchange,
+}
+
+/// The kind of a command, given its words.
+pub(crate) fn kind(id: CommandId, args: Args<'_>) -> Kind {
+    let tells_value = matches!(id, CommandId::GetDel | CommandId::GetEx | CommandId::GetSet)
+        || id == CommandId::Set && (3..args.len()).any(|idx| args.is(idx, "get"));
+    match is_write(id, args) {
+        false => Kind::Read,
+        true if tells_value => Kind::Exchange,
+        true => Kind::Write,
+    }
+}
+
 /// What the commands of a transaction touch together.
 pub(crate) fn scope_of_queue(
     queue: &Queue,
@@ -112,6 +134,9 @@ pub(crate) fn scope_of_queue(
 
 /// A part of a command: who is to execute it, and its words.
 pub(crate) type PartOf = (Route, Vec<u8>);
+
+/// The parts of a request, how their answers become one, and the kind of each if they are commands of a transaction.
+pub(crate) type Divided = (Vec<PartOf>, Merge, Vec<Kind>);
 
 /// The keys' secret, and the members that hold entries.
 pub(crate) type Among<'a> = (HashSeed, &'a [Member]);
@@ -195,11 +220,8 @@ fn split_by_keys(
 /// # Errors
 ///
 /// [`Failure`]: one of them cannot be.
-pub(crate) fn split_queue(
-    queue: &Queue,
-    (seed, members): Among<'_>,
-) -> Result<(Vec<PartOf>, Merge), Failure> {
-    let (mut parts, mut commands) = (Vec::new(), Vec::new());
+pub(crate) fn split_queue(queue: &Queue, (seed, members): Among<'_>) -> Result<Divided, Failure> {
+    let (mut parts, mut commands, mut kinds) = (Vec::new(), Vec::new(), Vec::new());
     let home = queue.iter().find_map(|(id, args)| scope(id, args, seed).slots().first().copied());
     for (id, args) in queue.iter() {
         let (more, how) = if is_answered_anywhere(id) {
@@ -214,8 +236,9 @@ pub(crate) fn split_queue(
         };
         commands.push((how, more.len()));
         parts.extend(more);
+        kinds.resize(parts.len(), kind(id, args));
     }
-    Ok((parts, Merge::Each(commands)))
+    Ok((parts, Merge::Each(commands), kinds))
 }
 
 /// Whether a queued command without keys has the same effect at any member.

@@ -43,6 +43,10 @@ impl Cells for Bare {
 
     fn request_here(&self, _me: Member, _frame: Vec<u8>) {}
 
+    fn undelivered_len(&self, _to: Member, _me: Member) -> usize {
+        0
+    }
+
     fn count(&self) -> usize {
         self.0.len()
     }

@@ -17,6 +17,7 @@ mod measure;
 mod room;
 mod rounds;
 mod routed;
+mod undelivered;
 mod walk;
 
 use std::ops::Range;
@@ -43,6 +44,7 @@ use crate::stats::{Counter, Counts};
 use borrowed::Borrowed;
 use decode::{decode_http, decode_resp, end_with_last};
 use routed::Waiting;
+use undelivered::Undelivered;
 
 /// How much is read from a connection at once, in bytes.
 pub const READ_LEN: usize = 64 * 1024;
@@ -101,6 +103,7 @@ pub struct Turn {
     held: Vec<(Slot, usize)>,
     sampler: Sampler,
     borrowed: Borrowed,
+    undelivered: Undelivered,
 }
 
 /// What one connection contributed.
@@ -247,6 +250,7 @@ impl Turn {
             held: Vec::new(),
             sampler: Sampler::new(&node.load, worker, worker < node.workers),
             borrowed: Borrowed::default(),
+            undelivered: Undelivered::default(),
         }
     }
 

@@ -6,7 +6,7 @@
 //! the cluster's thread takes the rest. Workers are written to.
 //!
 //! Bounds: what waits here was executed by workers in one turn each, and is taken by the cluster's thread at once; a slot's
-//! unanswered operations are bounded where they are kept.
+//! unanswered operations are bounded where they are kept. Long answers to other members are made only while few wait ([`Post::unsent_len`]).
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -179,8 +179,11 @@ impl Post {
                 continue;
             }
             let frames = self.outgoing.lock().take_for(channel);
-            let refused: Vec<_> =
-                frames.into_iter().filter_map(|frame| outlet.send(frame).err()).collect();
+            let refuse = |frame: Vec<u8>| {
+                let is_answer = channel.1 == Lane::Requests && forward::ticket_of(&frame).is_none();
+                if is_answer { outlet.send_answer(frame) } else { outlet.send(frame) }.err()
+            };
+            let refused: Vec<_> = frames.into_iter().filter_map(refuse).collect();
             // Of a broken connection the cluster's thread is told.
             drop(outlet.flush());
             drop(outlet);
@@ -194,6 +197,22 @@ impl Post {
     pub(crate) fn send_request(&self, to: Member, frame: Vec<u8>) {
         self.outgoing.lock().requests.push((to, frame));
         self.is_due.store(true, Ordering::Release);
+    }
+
+    /// The bytes of long answers that wait to be sent to another member.
+    pub(crate) fn unsent_len(&self, to: Member) -> usize {
+        let channels = self.channels.read();
+        // Held meanwhile, so that none is on its way from here to there.
+        let outlet = channels.get(&(to, Lane::Requests)).map(|outlet| outlet.lock());
+        let outgoing = self.outgoing.lock();
+        let of_member = outgoing.requests.iter().filter(|(member, _)| *member == to);
+        let here: usize = of_member.map(|(_, frame)| forward::long_answer_len(frame)).sum();
+        here + outlet.map_or(0, |outlet| outlet.answers_len())
+    }
+
+    /// The bytes of long answers of `from` that wait in mailboxes.
+    pub(crate) fn unread_len(&self, from: Member) -> usize {
+        self.workers.get().into_iter().flatten().map(|worker| worker.answers_len(from)).sum()
     }
 
     /// Sends an operator's command to the metadata leader. It may be lost: the map says whether it was done.

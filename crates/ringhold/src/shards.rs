@@ -117,6 +117,10 @@ impl Cells for Shards {
         self.post.request_came(me, frame);
     }
 
+    fn undelivered_len(&self, to: Member, me: Member) -> usize {
+        if to == me { self.post.unread_len(me) } else { self.post.unsent_len(to) }
+    }
+
     #[inline]
     fn count(&self) -> usize {
         self.cells.len()

@@ -11,6 +11,10 @@
 //!     │ a read is lost     │ a write is lost
 //!     └────────────────────┴──▶ Failed
 //! ```
+//!
+//! One whose answer has no room, there or here, is `PutOff`, and `Unsent` again when [`super::long`] says so.
+
+use std::collections::BTreeSet;
 
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::view::View;
@@ -18,12 +22,14 @@ use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
-use super::{Fault, HOLD, RETRY_EVERY, Words};
+use super::long::{Claim, PATIENCE};
+use super::{ACK_TIMEOUT, Fault, HOLD, RETRY_EVERY, Words};
 use crate::execute::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::forward::{Outcome, set_map, set_ticket, ticket_after, ticket_of};
 use crate::merge::{Merge, merge, tell_doubt};
 use crate::output::Output;
 use crate::procedure::Procedure;
+use crate::spread::Kind;
 
 /// A request that is with a member whose slot was taken over is given up after this: that it was not even sent would have been
 /// told by then.
@@ -34,6 +40,9 @@ const NEWCOMERS_MAX: usize = 4;
 
 /// An answer of at most so many bytes is always kept: it may tell the outcome of a write.
 const SHORT_ANSWER_LEN: usize = 256;
+
+/// The most parts of a request that are under way, counted from the first that is not over; the others wait.
+const WINDOW: usize = 1024;
 
 /// Who is to execute a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,6 +63,8 @@ pub(crate) struct Part {
     is_write: bool,
     /// Whether it is a write that is asked for anew although it may have been done.
     may_be_done: bool,
+    /// What it is, if it is a command of a transaction.
+    queued: Option<Kind>,
     state: State,
 }
 
@@ -63,6 +74,8 @@ enum State {
     Unsent(MapIdx, Instant),
     /// It was sent to this member, by this map if it is about all its slots, at this time.
     Sent(Member, MapIdx, Instant),
+    /// There was no room for its answer, and nothing was changed. It is not sent before this time.
+    PutOff(Instant),
     /// This is the answer.
     Answered(Vec<u8>),
     /// There will be none.
@@ -73,7 +86,17 @@ impl Part {
     /// A part that was not sent yet.
     pub(crate) fn new(frame: Vec<u8>, to: Route, is_write: bool) -> Self {
         let state = State::Unsent(MapIdx(0), Instant(0));
-        Self { frame, to, is_write, may_be_done: false, state }
+        Self { frame, to, is_write, may_be_done: false, queued: None, state }
+    }
+
+    /// Whether it is answered, or will not be.
+    fn is_over(&self) -> bool {
+        matches!(self.state, State::Answered(_) | State::Failed(_))
+    }
+
+    /// Whether later commands of its transaction on its slots wait: it may yet be put off, and they must not overtake it.
+    fn is_barrier(&self) -> bool {
+        self.queued.is_some_and(|kind| kind != Kind::Write) && !self.is_over()
     }
 
     /// Whether it is with a member that another has taken the slot over from: an answer may never come.
@@ -90,7 +113,7 @@ impl Part {
     fn send_again(&mut self, idx: MapIdx) {
         let after = match self.state {
             State::Sent(.., at) => at.after(RETRY_EVERY),
-            State::Unsent(_, after) => after,
+            State::Unsent(_, after) | State::PutOff(after) => after,
             State::Answered(_) | State::Failed(_) => Instant(0),
         };
         self.state = State::Unsent(idx, after);
@@ -110,7 +133,7 @@ impl Part {
             _ if self.may_be_done => Some(Fault::InDoubt),
             State::Failed(fault) => Some(fault),
             State::Sent(..) if self.is_write => Some(Fault::InDoubt),
-            State::Sent(..) | State::Unsent(..) => Some(Fault::NotServed),
+            State::Sent(..) | State::Unsent(..) | State::PutOff(_) => Some(Fault::NotServed),
         }
     }
 
@@ -162,6 +185,11 @@ impl Part {
     }
 }
 
+/// What stands for an answer that is one too many.
+fn too_long() -> State {
+    State::Answered(format!("-{REPLIES_TOO_LONG}\r\n").into_bytes())
+}
+
 /// How many members may come to be asked beside those of `parts`. Of a transaction each command's answers have their places:
 /// nobody can.
 fn newcomers_max(parts: &[Part], merge: &Merge) -> usize {
@@ -197,8 +225,14 @@ pub(crate) struct Parts {
     running: Option<Box<Running>>,
     /// Whether the request touches more than one slot: the routes of its parts need not name all of them.
     pub(crate) is_wide: bool,
-    /// The bytes of the answers that have come.
-    answered_len: usize,
+    /// The bytes of the answers that were kept.
+    pub(super) answered_len: usize,
+    /// How many of the first parts are known to be over.
+    over: usize,
+    /// Whether an answer has come since the last look.
+    has_moved: bool,
+    /// Since when room for an answer is waited for, and when it was looked for last.
+    awaits_room: Option<(Instant, Instant)>,
 }
 
 impl Parts {
@@ -212,6 +246,9 @@ impl Parts {
             running: None,
             is_wide: false,
             answered_len: 0,
+            over: 0,
+            has_moved: false,
+            awaits_room: None,
         }
     }
 
@@ -234,6 +271,13 @@ impl Parts {
     pub(crate) fn set_tickets(&mut self, first: Ticket) {
         for (number, part) in (0..).zip(&mut self.parts) {
             set_ticket(&mut part.frame, ticket_after(first, number));
+        }
+    }
+
+    /// Says what each part is, if they are commands of a transaction.
+    pub(crate) fn set_kinds(&mut self, kinds: &[Kind]) {
+        for (part, &kind) in self.parts.iter_mut().zip(kinds) {
+            (part.queued, part.is_write) = (Some(kind), kind != Kind::Read);
         }
     }
 
@@ -272,12 +316,71 @@ impl Parts {
 
     /// Whether each is answered, or will not be.
     pub(super) fn are_over(&self) -> bool {
-        self.parts.iter().all(|part| matches!(part.state, State::Answered(_) | State::Failed(_)))
+        self.parts[self.over..].iter().all(Part::is_over)
     }
 
     /// Whether any is to be sent.
     pub(super) fn are_to_be_sent(&self) -> bool {
-        self.parts.iter().any(|part| matches!(part.state, State::Unsent(..)))
+        self.window().any(|part| matches!(part.state, State::Unsent(..) | State::PutOff(_)))
+    }
+
+    /// Whether any waits for room for its answer.
+    pub(super) fn are_put_off(&self) -> bool {
+        self.window().any(|part| matches!(part.state, State::PutOff(_)))
+    }
+
+    /// Those that may be under way.
+    fn window(&self) -> impl Iterator<Item = &Part> {
+        self.parts[self.over..].iter().take(WINDOW)
+    }
+
+    fn move_window(&mut self) {
+        self.over += self.parts[self.over..].iter().take_while(|part| part.is_over()).count();
+    }
+
+    /// Whether the answers are as long as a reply may be. A round has at most one long answer of each member.
+    fn are_full(&self) -> bool {
+        self.answered_len > REPLY_LEN_MAX && !self.are_round()
+    }
+
+    /// What an answer to part `number`, by `map`, needs wherever its reply stands; `None`: it is a read's, which can be dropped.
+    pub(super) fn claim(&self, number: usize, map: MapIdx) -> Option<Claim> {
+        let is_awaited = |part: &&Part| matches!(part.state, State::Sent(_, by, _) if by == map);
+        let part = self.parts.get(number).filter(is_awaited).filter(|_| !self.are_full());
+        let Some(part) = part else { return Some(Claim::Nothing) };
+        // The checks of a transaction end its watches.
+        let is_check = self.running.as_ref().is_some_and(|it| !it.procedure.awaits_value());
+        (part.is_write || is_check).then_some(Claim::Spare)
+    }
+
+    /// Has those that were put off sent again if there is room, or fail if that was waited for too long; whether they are sent.
+    pub(super) fn resume(&mut self, now: Instant, has_room: impl FnOnce() -> bool) -> bool {
+        // Nobody looks while the client takes no answers, and that time is not counted.
+        let waiting = self.awaits_room.filter(|(_, last)| now.since(*last) < ACK_TIMEOUT);
+        let since = waiting.map_or(now, |(since, _)| since);
+        self.awaits_room = Some((since, now));
+        let is_in_vain = now.since(since) >= PATIENCE;
+        if !is_in_vain && !has_room() {
+            return false;
+        }
+        for part in self.parts[self.over..].iter_mut().take(WINDOW) {
+            match part.state {
+                State::PutOff(_) if is_in_vain => part.state = State::Failed(Fault::NotServed),
+                // It is sent at once or stays as it is: before the next look its time could be over.
+                State::PutOff(after) if after <= now => part.send_again(MapIdx(0)),
+                State::PutOff(_)
+                | State::Unsent(..)
+                | State::Sent(..)
+                | State::Answered(_)
+                | State::Failed(_) => {}
+            }
+        }
+        !is_in_vain
+    }
+
+    /// The answer of part `number` was dropped.
+    pub(super) fn lose_answer(&mut self, number: usize) {
+        self.parts.get_mut(number).into_iter().for_each(Part::lose);
     }
 
     /// Whether a request that touches one of `slots` would overtake one of them.
@@ -292,10 +395,10 @@ impl Parts {
     pub(super) fn answer(&mut self, number: usize, map: MapIdx, outcome: Outcome<'_>) -> bool {
         // Of one command in parts, what one did counts for what the client is told; those of a transaction are each on their own.
         let is_divided = self.parts.len() > 1 && !matches!(self.merge, Merge::Each(_));
-        // A round has at most one long answer of each member.
-        let is_full = self.answered_len > REPLY_LEN_MAX && !self.are_round();
+        let is_full = self.are_full();
         let Some(part) = self.parts.get_mut(number) else { return false };
-        if !matches!(part.state, State::Sent(_, by, _) if by == map) {
+        let State::Sent(_, by, at) = part.state else { return false };
+        if by != map {
             return false;
         }
         match (outcome, part.to) {
@@ -303,13 +406,16 @@ impl Parts {
                 part.state = match Fault::told_by(bytes).filter(|_| is_divided || part.may_be_done)
                 {
                     Some(fault) => State::Failed(fault),
-                    None if is_full && bytes.len() > SHORT_ANSWER_LEN => {
-                        State::Answered(format!("-{REPLIES_TOO_LONG}\r\n").into_bytes())
+                    None if is_full && bytes.len() > SHORT_ANSWER_LEN => too_long(),
+                    None => {
+                        self.answered_len += bytes.len();
+                        State::Answered(bytes.to_vec())
                     }
-                    None => State::Answered(bytes.to_vec()),
                 };
-                self.answered_len += bytes.len();
+                (self.has_moved, self.awaits_room) = (true, None);
+                self.move_window();
             }
+            (Outcome::Later, _) => part.state = State::PutOff(at.after(RETRY_EVERY)),
             (Outcome::Elsewhere(idx), Route::Slot(_)) => part.send_again(idx),
             // Which slots are whose has changed: all members are asked again, by one map.
             (Outcome::Elsewhere(idx), Route::Member(..)) => {
@@ -326,6 +432,8 @@ impl Parts {
             matches!(part.to, Route::Member(..)) && !matches!(part.state, State::Failed(_))
         };
         self.parts.iter_mut().filter(of_members).for_each(|part| part.repeat(idx));
+        self.over = 0;
+        self.move_window();
     }
 
     /// Has members asked that have become primaries since the others were: they have slots of theirs now.
@@ -378,30 +486,59 @@ impl Parts {
         lost.map(Part::lose).count() > 0
     }
 
-    /// Sends what is to be sent, by the newest map; `since`: when the request was made.
+    /// Sends what is to be sent, by the newest map; `since`: when its time has begun.
     pub(super) fn look(
         &mut self,
-        (now, since): (Instant, Instant),
+        (now, since): (Instant, &mut Instant),
         view: &View,
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
-        let is_late = now.since(since) >= HOLD;
+        let is_new = |part: &Part| matches!(part.state, State::Unsent(MapIdx(0), Instant(0)));
+        if std::mem::take(&mut self.has_moved) && self.window().any(is_new) {
+            // Parts that have waited for others have all the time that those had.
+            *since = now;
+        }
         let is_to_be_sent = |part: &Part| {
             let is_known = matches!(part.state, State::Unsent(idx, _) if idx <= view.map.idx);
             matches!(part.to, Route::Member(..)) && is_known
         };
-        if self.by != view.map.idx && self.parts.iter().any(is_to_be_sent) {
+        if self.by != view.map.idx && self.window().any(is_to_be_sent) {
             if self.by != MapIdx(0) {
                 self.ask_members_again(view.map.idx);
                 self.ask_newcomers(view);
             }
             self.by = view.map.idx;
         }
-        for part in &mut self.parts {
+        self.send_window((now, now.since(*since) >= HOLD), view, send);
+    }
+
+    /// Sends the parts that need not wait for others; `is_late`: they are not tried any longer.
+    fn send_window(
+        &mut self,
+        (now, is_late): (Instant, bool),
+        view: &View,
+        send: &mut impl FnMut(Member, Vec<u8>),
+    ) {
+        let (is_full, mut barred) = (self.are_full(), BTreeSet::new());
+        for (number, part) in self.parts.iter_mut().enumerate().skip(self.over) {
+            match part.to {
+                _ if number >= self.over + WINDOW => break,
+                Route::Slot(slot) if barred.contains(&slot) => continue,
+                Route::Member(..) if !barred.is_empty() => break,
+                Route::Slot(_) | Route::Member(..) => {}
+            }
             if part.is_deserted(view, now) {
                 part.lose();
             }
+            if is_full && !part.is_write && matches!(part.state, State::Unsent(..)) {
+                part.state = too_long();
+            }
             part.send((now, is_late), view, send);
+            self.over += usize::from(number == self.over && part.is_over());
+            if part.is_barrier() {
+                let Route::Slot(slot) = part.to else { break };
+                barred.insert(slot);
+            }
         }
     }
 

@@ -11,7 +11,10 @@ use std::sync::Arc;
 
 use super::*;
 use crate::forward::{place_of, ticket_of};
+use crate::held::{FREE_LEN_MAX, Held};
 use crate::merge::Merge;
+use crate::session::Session;
+use crate::spread::Kind;
 
 /// Says faults in a word.
 struct Plain;
@@ -344,4 +347,102 @@ fn a_flush_that_a_member_may_have_done_is_in_doubt_when_it_is_not_asked_again() 
         world.backlog.leave(&Plain, &mut out);
         assert!(out.bytes.starts_with(told.as_bytes()), "{}", out.bytes.escape_ascii());
     }
+}
+
+/// A session with reads that are with another member.
+fn reading(world: &mut World, count: u32) -> Session {
+    (0..count).for_each(|number| world.push(number, Waits::Others(asked(false)), ""));
+    world.look();
+    let mut session = Session::http();
+    session.backlog = Some(Box::new(std::mem::take(&mut world.backlog)));
+    session
+}
+
+#[test]
+fn answers_that_a_client_does_not_take_are_dropped_and_asked_for_in_their_turn() {
+    let (mut world, held, value) = (World::new(), Held::default(), vec![b'v'; 3 << 20]);
+    let mut session = reading(&mut world, 30);
+    for number in 0..30 {
+        assert!(session.answered(number, MapIdx(0), Outcome::Done(&value), &held));
+    }
+    assert_eq!(held.bytes() + FREE_LEN_MAX, 2 * value.len());
+    world.backlog = *session.backlog.take().expect("it waits");
+    world.now = world.now.after(10 * ACK_TIMEOUT);
+    for number in 2..30 {
+        world.backlog.resume(Resume::Next, world.now, || true);
+        world.look();
+        assert_eq!(world.sent, 30 + number as usize - 1, "one at a time");
+        assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(b"")));
+    }
+    let mut out = Output::default();
+    world.backlog.leave(&Plain, &mut out);
+    assert!(out.bytes.len() == 2 * value.len() && world.backlog.held_len() == 0);
+}
+
+#[test]
+fn when_all_connections_hold_too_much_one_keeps_its_next_answer() {
+    let (mut world, held, value) = (World::new(), Held::new(0), vec![b'v'; 1 << 20]);
+    let mut sessions = [(); 2].map(|()| reading(&mut world, 2));
+    for (session, count) in sessions.iter_mut().zip([1, 0]) {
+        for number in 0..2 {
+            assert!(session.answered(number, MapIdx(0), Outcome::Done(&value), &held));
+        }
+        assert_eq!(session.held, count * value.len());
+    }
+}
+
+#[test]
+fn a_request_that_is_put_off_waits_for_room_but_not_for_ever() {
+    let mut world = World::new();
+    world.push(0, Waits::Others(asked(true)), "");
+    world.look();
+    assert!(world.backlog.answer(0, MapIdx(0), Outcome::Later));
+    world.backlog.resume(Resume::Next, world.now, || true);
+    world.look();
+    // Its client takes nothing for long.
+    world.now = world.now.after(2 * long::PATIENCE);
+    let end = world.now.after(long::PATIENCE);
+    while world.now <= end {
+        world.leaves("");
+        world.backlog.resume(Resume::Next, world.now, || false);
+        world.look();
+        world.now = world.now.after(HOLD);
+    }
+    world.leaves("-TRYAGAIN ;");
+    assert_eq!(world.sent, 1);
+}
+
+#[test]
+fn nothing_of_a_transaction_overtakes_a_command_that_may_be_put_off() {
+    let mut world = World::new();
+    let [one, other] = [Slot::MIN, Slot::of_key(b"k")].map(Route::Slot);
+    let mut waits = parts(&[one, one, one, other], Merge::Each(vec![(Merge::One, 1); 4]));
+    let kinds = [Kind::Write, Kind::Read, Kind::Write, Kind::Write];
+    waits.others_mut().expect("they are parts").set_kinds(&kinds);
+    world.push(0, waits, "");
+    let done = Outcome::Done(b":1;");
+    for (sent, number, outcome) in
+        [(3, 0, done), (3, 3, done), (3, 1, Outcome::Later), (4, 1, done), (5, 2, done)]
+    {
+        world.backlog.resume(Resume::Next, world.now, || true);
+        world.look();
+        assert_eq!(world.sent, sent);
+        assert!(world.backlog.answer(number, MapIdx(0), outcome));
+        world.now = world.now.after(HOLD);
+    }
+    world.leaves("*4\r\n:1;:1;:1;:1;");
+}
+
+#[test]
+fn of_many_parts_some_are_under_way_at_a_time() {
+    const COUNT: u32 = 3000;
+    let mut world = World::new();
+    world.push(0, parts(&[Route::Slot(Slot::MIN); COUNT as usize], Merge::Sum), "");
+    for number in 0..COUNT {
+        world.look();
+        assert_eq!(world.sent, (number + 1024).min(COUNT) as usize);
+        assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(b":1\r\n")));
+        world.now = world.now.after(Duration::from_millis(3));
+    }
+    world.leaves(":3000\r\n");
 }

@@ -10,18 +10,19 @@ use ringhold_wire::resp::Protocol;
 
 use super::http::HttpSession;
 use super::resp::RespSession;
-use super::{Guest, Loan, Session, Speaks};
-use crate::backlog::{Backlog, Fault, Progress, RETRY_EVERY, Words};
+use super::{Answering, Guest, Loan, Session, Speaks};
+use crate::backlog::{Backlog, Claim, Fault, Progress, RETRY_EVERY, Words};
 use crate::clients::ClientRecord;
 use crate::execute::{self, http};
-use crate::forward::{Ask, Language, Outcome};
+use crate::forward::{Ask, Language, Outcome, SHORT_LEN_MAX};
+use crate::held::Held;
 use crate::output::Output;
 use crate::state::NodeState;
 
 impl Session {
     /// The session of one request that another member sent for one of its clients. `record` is that of all such.
     #[must_use]
-    pub fn guest(ask: &Ask<'_>, record: Arc<ClientRecord>) -> Self {
+    pub fn guest(from: Member, ask: &Ask<'_>, record: Arc<ClientRecord>) -> Self {
         let speaks = match ask.language {
             Language::Http => {
                 Speaks::Http(HttpSession { is_trusted: true, ..HttpSession::default() })
@@ -36,7 +37,8 @@ impl Session {
         };
         let mut session = Self::new(speaks);
         let loan = if ask.wants_loan { Loan::Wanted } else { Loan::No };
-        session.guest = Some(Guest { map: ask.map, elsewhere: None, loan });
+        let answering = Answering::Repeatable;
+        session.guest = Some(Guest { from, map: ask.map, elsewhere: None, loan, answering });
         session.leftover = ask.bytes.to_vec();
         session
     }
@@ -55,6 +57,7 @@ impl Session {
         let guest = self.guest?;
         match guest.elsewhere {
             Some(idx) => Some(Outcome::Elsewhere(idx)),
+            None if guest.answering == Answering::PutOff => Some(Outcome::Later),
             None if self.awaits_replies() || self.is_paused => None,
             None => Some(match guest.loan {
                 Loan::Given(micros) => Outcome::Lent(micros, answer),
@@ -93,8 +96,54 @@ impl Session {
     }
 
     /// A frame that answers one of its requests has come. Whether the session is to be looked at.
-    pub fn answered(&mut self, number: u32, map: MapIdx, outcome: Outcome<'_>) -> bool {
-        self.in_backlog(|backlog| backlog.answer(number, map, outcome))
+    pub fn answered(
+        &mut self,
+        number: u32,
+        map: MapIdx,
+        outcome: Outcome<'_>,
+        account: &Held,
+    ) -> bool {
+        match outcome {
+            Outcome::Done(bytes) | Outcome::Lent(_, bytes) if bytes.len() > SHORT_LEN_MAX => {
+                self.answered_at_length(number, map, bytes, account)
+            }
+            Outcome::Done(_) | Outcome::Lent(..) | Outcome::Elsewhere(_) | Outcome::Later => {
+                self.in_backlog(|backlog| backlog.answer(number, map, outcome))
+            }
+        }
+    }
+
+    /// Keeps a long answer if there is room for it. Whether the session is to be looked at.
+    fn answered_at_length(
+        &mut self,
+        number: u32,
+        map: MapIdx,
+        bytes: &[u8],
+        account: &Held,
+    ) -> bool {
+        let Some(mut backlog) = self.backlog.take() else { return false };
+        let outcome = match backlog.claim(number, map, bytes.len()) {
+            Claim::Spare if account.is_spent() => None,
+            Claim::Nothing | Claim::Spare => Some(Outcome::Done(bytes)),
+            Claim::Next if self.has_room_for_next(account) => Some(Outcome::Done(bytes)),
+            Claim::Room if !account.is_full() => Some(Outcome::Done(bytes)),
+            Claim::Next | Claim::Room | Claim::TooMuch => Some(Outcome::Later),
+        };
+        let before = backlog.answers_len();
+        let is_awaited = match outcome {
+            Some(outcome) => backlog.answer(number, map, outcome),
+            None => backlog.lose_answer(number),
+        };
+        // At once: many may come before its next turn.
+        let held = self.held + backlog.answers_len() - before;
+        account.change(std::mem::replace(&mut self.held, held), held);
+        self.backlog = Some(backlog);
+        is_awaited
+    }
+
+    /// Whether it may hold the reply that leaves next, however long that is.
+    pub(crate) fn has_room_for_next(&mut self, account: &Held) -> bool {
+        !account.is_full() || self.go_first(account)
     }
 
     /// One of its requests was not sent to another member. Whether the session is to be looked at.

@@ -20,7 +20,7 @@ use crate::forward::{Ask, Frame, Language, ticket};
 use crate::merge::Merge;
 use crate::session::resp::Replies;
 use crate::session::{Fate, Session, Speaks};
-use crate::spread::{self, PartOf, Scope};
+use crate::spread::{self, Divided, PartOf, Scope};
 use crate::stats::Counter;
 
 /// So long a client is not sent to another member that may not know yet that it has the slot now, and would send it back:
@@ -77,10 +77,10 @@ impl Turn {
             self.parts_of(idx, (read, session), scope, with)
         };
         match asked {
-            Ok((parts, merge)) => {
+            Ok(divided) => {
                 session.held_since = None;
                 let touched = Touched { scope, is_write };
-                let first = self.ask(read.connection, session, (parts, merge, touched), wants_loan);
+                let first = self.ask(read.connection, session, (divided, touched), wants_loan);
                 if let Some(at) = self.requests[idx].key().filter(|_| wants_loan) {
                     self.borrowed.asked(at.hash, first, with.now.instant);
                 }
@@ -111,17 +111,17 @@ impl Turn {
         (read, session): (&Read, &mut Session),
         scope: &Scope,
         with: With<'_, C>,
-    ) -> Result<(Vec<PartOf>, Merge), Failure> {
+    ) -> Result<Divided, Failure> {
+        let whole = |slot, bytes, merge| Ok((vec![(Route::Slot(slot), bytes)], merge, Vec::new()));
         let (What::Resp { args, command: Some(id), is_inline, .. }, Speaks::Resp(resp)) =
             (&self.requests[idx].what, &mut session.speaks)
         else {
             let slot = scope.slots().first().copied().unwrap_or(Slot::MIN);
-            let bytes = self.bytes_of(idx, read).to_vec();
-            return Ok((vec![(Route::Slot(slot), bytes)], Merge::One));
+            return whole(slot, self.bytes_of(idx, read).to_vec(), Merge::One);
         };
         if let (Scope::Slot(slot), None, false) = (scope, &resp.queue, *is_inline) {
             // As it came.
-            return Ok((vec![(Route::Slot(*slot), self.bytes_of(idx, read).to_vec())], Merge::One));
+            return whole(*slot, self.bytes_of(idx, read).to_vec(), Merge::One);
         }
         let map = &with.view.map;
         let nodes = map.nodes().filter(|(_, record)| record.is_alive);
@@ -131,14 +131,15 @@ impl Turn {
         let input = if *is_inline { &self.inline } else { &self.input };
         let args = Args { input, ranges: &self.ranges[args.clone()] };
         let Some(queue) = resp.queue.take().filter(|_| *id == CommandId::Exec) else {
-            return spread::split(*id, args, among);
+            return spread::split(*id, args, among)
+                .map(|(parts, merge)| (parts, merge, Vec::new()));
         };
         let mut primaries = scope.slots().iter().map(|slot| map.slot(*slot).primary);
         let first = primaries.next();
         if let [slot, ..] = scope.slots()
             && primaries.all(|primary| Some(primary) == first)
         {
-            return Ok((vec![(Route::Slot(*slot), spread::transaction(&queue))], Merge::Last));
+            return whole(*slot, spread::transaction(&queue), Merge::Last);
         }
         spread::split_queue(&queue, among)
     }
@@ -180,12 +181,13 @@ impl Turn {
         &mut self,
         connection: usize,
         session: &mut Session,
-        (parts, merge, Touched { scope, is_write }): (Vec<PartOf>, Merge, Touched<'_>),
+        ((parts, merge, kinds), Touched { scope, is_write }): (Divided, Touched<'_>),
         wants_loan: bool,
     ) -> Ticket {
         let spoken = Spoken::of(session);
         let part = |(to, bytes): PartOf| Part::new(spoken.frame(&bytes, wants_loan), to, is_write);
         let mut parts = Box::new(Parts::new(parts.into_iter().map(part).collect(), merge));
+        parts.set_kinds(&kinds);
         parts.is_wide = scope.slots().len() > 1;
         let first = self.take_tickets(parts.tickets());
         let first_ticket = ticket(self.worker, connection, first);

@@ -47,6 +47,9 @@ impl Turn {
         let reads = std::mem::take(&mut self.reads);
         let routes = cells.routes();
         let with = routes.as_deref().map(|view| With { cells, node, now, view });
+        if with.is_some() {
+            self.undelivered.begin_turn(sessions);
+        }
         let mut block = Block::empty();
         for read in &reads {
             let Some(session) = sessions.session(read.connection) else { continue };
@@ -73,6 +76,9 @@ impl Turn {
             }
             self.keep_rest(session, read, consumed, (cells, node, now));
             if let Some(with) = with {
+                if session.guest.is_some() {
+                    self.weigh_answer(read.connection, session, with);
+                }
                 self.keep_back(session, with);
                 if !session.is_paused {
                     session.held_since = None;

@@ -3,6 +3,7 @@
 use ringhold_types::time::Now;
 
 use super::Turn;
+use crate::backlog::Backlog;
 use crate::held::FREE_LEN_MAX;
 use crate::session::{Fate, Session, Speaks};
 use crate::state::NodeState;
@@ -26,8 +27,8 @@ impl Turn {
     }
 }
 
-/// Accounts for what the connection holds. Answers of other members cannot wait: when even what is spared for them is used
-/// up, the connection closes.
+/// Accounts for what the connection holds. Replies that wait cannot be made again: when even what is spared for them is used
+/// up, the connection closes. Answers of other members had room when they came.
 pub(super) fn charge(session: &mut Session, node: &NodeState) {
     let held = session.leftover.len()
         + match &session.speaks {
@@ -40,7 +41,8 @@ pub(super) fn charge(session: &mut Session, node: &NodeState) {
         session.tell_held(node);
     }
     node.held.change(before, held);
-    if session.backlog.is_some() && held > FREE_LEN_MAX && node.held.is_spent() {
+    let is_long = |backlog: &Backlog| held - backlog.answers_len() > FREE_LEN_MAX;
+    if session.backlog.as_deref().is_some_and(is_long) && node.held.is_spent() {
         session.fate = Fate::Close;
     }
 }

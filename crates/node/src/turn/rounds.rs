@@ -12,12 +12,12 @@ use super::room::charge;
 use super::routed::With;
 use super::{Turn, What};
 use crate::args::Args;
-use crate::backlog::{Part, Parts, Route, Running, Waits};
+use crate::backlog::{Part, Parts, Resume, Route, Running, Waits};
 use crate::cells::{Access, Cells};
 use crate::execute::{Failure, detach_watched};
 use crate::forward::ticket;
 use crate::held::FREE_LEN_MAX;
-use crate::procedure::{Next, Placement, Procedure, Request, error};
+use crate::procedure::{Next, Placement, Procedure, Request};
 use crate::session::resp::Replies;
 use crate::session::waiting::SessionWords;
 use crate::session::{Session, Speaks};
@@ -36,7 +36,7 @@ impl Turn {
         let routes = cells.routes();
         let Some(view) = routes.as_deref() else { return };
         self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
-        self.advance(session, With { cells, node, now, view });
+        self.advance(session, Resume::Last, With { cells, node, now, view });
         session.plan_care(now);
         charge(session, node);
     }
@@ -100,12 +100,7 @@ impl Turn {
         else {
             unreachable!("a round belongs to a procedure of a RESP client")
         };
-        let is_large = answers.iter().any(|answer| answer.len() > FREE_LEN_MAX);
-        let next = if running.procedure.awaits_value() && is_large && with.node.held.is_full() {
-            Next::Reply(error(&Failure::TRY_AGAIN.0))
-        } else {
-            running.procedure.advance(answers, resp)
-        };
+        let next = running.procedure.advance(answers, resp);
         self.follow(next, running, session);
     }
 

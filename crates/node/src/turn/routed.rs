@@ -21,7 +21,7 @@ use super::asked::Spoken;
 use super::borrowed::ANSWER_LEN_MAX;
 use super::{Read, Turn, What};
 use crate::args::Args;
-use crate::backlog::{self, Backlog, Fault, HOLD, Parts, Waits, Words as _};
+use crate::backlog::{self, Backlog, Fault, HOLD, Parts, Resume, Waits, Words as _};
 use crate::cells::{Access, Cells};
 use crate::execute::{forget_watched, http, is_internal};
 use crate::forward::ticket;
@@ -162,6 +162,7 @@ impl Turn {
                 return Step::Done;
             }
             _ if is_elsewhere => Err(Admission::Elsewhere(None)),
+            _ if session.guest.is_some() && !self.may_begin(idx, session, touched, with) => Ok(()),
             Scope::Everywhere if session.guest.is_some() || session.is_cluster_view() => {
                 self.walk(idx, (read, session), touched.is_write, with)
             }
@@ -544,18 +545,28 @@ impl Turn {
         if !self.waiting.is_empty() || session.backlog.is_some() {
             self.keep(session, with.now.instant);
         }
-        self.advance(session, with);
+        self.advance(session, Resume::Next, with);
         if let Some(mut backlog) = session.backlog.take() {
             let is_led = with.view.is_led(with.now.instant);
+            let before = backlog.answers_len();
             backlog.leave(&SessionWords::of(session, with.node, is_led), &mut self.output);
+            // It may have gone first for an answer.
+            session.is_served |= backlog.answers_len() < before || backlog.is_empty();
             session.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
         }
         self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
     }
 
     /// Sends what the connection has for other members, and goes on from a round that is over.
-    pub(super) fn advance<C: Cells>(&mut self, session: &mut Session, with: With<'_, C>) {
-        while let Some(backlog) = &mut session.backlog {
+    pub(super) fn advance<C: Cells>(
+        &mut self,
+        session: &mut Session,
+        whose: Resume,
+        with: With<'_, C>,
+    ) {
+        while let Some(mut backlog) = session.backlog.take() {
+            backlog.resume(whose, with.now.instant, || session.has_room_for_next(&with.node.held));
+            let backlog = session.backlog.insert(backlog);
             backlog.look(with.now.instant, with.view, |to, frame| {
                 if to == with.view.me {
                     with.cells.request_here(to, frame);

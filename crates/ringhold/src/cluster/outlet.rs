@@ -8,13 +8,15 @@ use std::collections::VecDeque;
 use std::io::{self, Write};
 use std::net::Shutdown;
 
+use ringhold_node::forward::long_answer_len;
 use socket2::Socket;
 
 use super::connection::FRAME_LEN_MAX;
 
 /// The bytes that say how long a frame is.
 pub(super) const HEAD_LEN: usize = 4;
-/// The most bytes that wait for a node that does not read, beside the longest frame; one that would pass it is not taken.
+/// The most bytes that wait for a node that does not read, beside the longest frame; one that would pass it is not taken,
+/// unless it is an answer.
 const UNSENT_LEN_MAX: usize = 64 << 20;
 /// Frames are put together in pieces of at least so many bytes, each of which is one write.
 const PIECE_LEN: usize = 64 << 10;
@@ -29,12 +31,17 @@ pub(crate) struct Outlet {
     /// The bytes of the first piece that it has taken.
     sent: usize,
     unsent_len: usize,
+    /// All bytes that the kernel has taken.
+    taken_len: u64,
+    /// The long answers that it has not taken whole, oldest first: what `taken_len` is once it has, and their bytes.
+    answers: VecDeque<(u64, usize)>,
 }
 
 impl Outlet {
     /// Of a connection with this socket, which does not block.
     pub(super) fn new(socket: Socket) -> Self {
-        Self { socket: Some(socket), pieces: VecDeque::new(), sent: 0, unsent_len: 0 }
+        let (pieces, answers) = (VecDeque::new(), VecDeque::new());
+        Self { socket: Some(socket), pieces, sent: 0, unsent_len: 0, taken_len: 0, answers }
     }
 
     /// Whether what is sent may still arrive.
@@ -55,12 +62,18 @@ impl Outlet {
     pub(super) fn close(&mut self) {
         self.socket = None;
         self.pieces.clear();
+        self.answers.clear();
         self.unsent_len = 0;
     }
 
     /// The bytes that wait to be sent.
     pub(super) fn unsent_len(&self) -> usize {
         self.unsent_len
+    }
+
+    /// Those of them that are long answers.
+    pub(crate) fn answers_len(&self) -> usize {
+        self.answers.iter().map(|(_, len)| len).sum()
     }
 
     fn longest(&self) -> usize {
@@ -72,9 +85,24 @@ impl Outlet {
         let len = self.unsent_len.saturating_add(frame.len());
         let is_too_much =
             len > UNSENT_LEN_MAX && len - self.longest().max(frame.len()).min(len) > UNSENT_LEN_MAX;
+        if is_too_much { Err(frame) } else { self.push(frame) }
+    }
+
+    /// Takes the answer to a request however much waits: nobody would send it again, and long ones are made only while few wait. It comes
+    /// back when it is longer than a frame may be.
+    pub(crate) fn send_answer(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
+        let len = long_answer_len(&frame);
+        self.push(frame)?;
+        if len > 0 {
+            self.answers.push_back((self.taken_len + self.unsent_len as u64, len));
+        }
+        Ok(())
+    }
+
+    fn push(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
         let head = u32::try_from(frame.len()).ok().filter(|_| frame.len() <= FRAME_LEN_MAX);
-        let Some(head) = head.filter(|_| !is_too_much) else { return Err(frame) };
-        self.unsent_len = len + HEAD_LEN;
+        let Some(head) = head else { return Err(frame) };
+        self.unsent_len += HEAD_LEN + frame.len();
         if self.pieces.back().is_none_or(|piece| piece.len() >= PIECE_LEN) {
             self.pieces.push_back(Vec::with_capacity(HEAD_LEN + frame.len().min(PIECE_LEN)));
         }
@@ -110,6 +138,8 @@ impl Outlet {
                 Ok(len) => {
                     self.sent += len;
                     self.unsent_len -= len;
+                    self.taken_len += len as u64;
+                    while self.answers.pop_front_if(|(end, _)| *end <= self.taken_len).is_some() {}
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
@@ -121,5 +151,35 @@ impl Outlet {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read;
+    use std::os::unix::net::UnixStream;
+
+    use ringhold_node::forward::{Frame, Outcome, ticket};
+    use ringhold_types::id::MapIdx;
+
+    use super::*;
+
+    #[test]
+    fn an_answer_is_taken_however_much_waits_and_counts_until_it_has_left() {
+        let (ours, mut theirs) = UnixStream::pair().expect("two sockets");
+        ours.set_nonblocking(true).expect("it is a socket");
+        let mut outlet = Outlet::new(ours.into());
+        while outlet.send(vec![0; 1 << 20]).is_ok() {}
+        let value = vec![0; 1 << 20];
+        let (ticket, map, outcome) = (ticket(0, 0, 0), MapIdx(0), Outcome::Done(&value));
+        let answer = Frame::Answer { ticket, map, outcome }.to_bytes();
+        let (len, mut piece) = (answer.len(), vec![0; 1 << 20]);
+        assert!(outlet.send_answer(answer).is_ok());
+        while outlet.unsent_len() > 0 {
+            assert_eq!(outlet.answers_len(), len);
+            outlet.flush().expect("it is open");
+            assert!(theirs.read(&mut piece).expect("it is open") > 0);
+        }
+        assert_eq!(outlet.answers_len(), 0);
     }
 }

@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use ringhold_cluster::replication::Ticket;
 use ringhold_node::clients::ClientRecord;
 use ringhold_node::forward::{Frame, place_of};
+use ringhold_node::held::Held;
 use ringhold_node::incoming::Body;
 use ringhold_node::output::Insert;
 use ringhold_node::session::{Progress, Session};
@@ -152,7 +153,7 @@ impl Loopback {
     }
 
     /// Takes the mail of the other members and of the shards.
-    fn take_mail(&mut self, mailbox: &Mailbox) {
+    fn take_mail(&mut self, mailbox: &Mailbox, held: &Held) {
         for mail in mailbox.take() {
             match mail {
                 Mail::Released(released) => released.into_iter().for_each(|(ticket, release)| {
@@ -162,7 +163,7 @@ impl Loopback {
                 }),
                 Mail::Request { frame, .. } => {
                     if let Ok(Frame::Answer { ticket, map, outcome }) = Frame::from_bytes(&frame) {
-                        self.tell(ticket, |session, number| session.answered(number, map, outcome));
+                        self.tell(ticket, |it, number| it.answered(number, map, outcome, held));
                     }
                 }
                 Mail::Unsent { ticket } => self.tell(ticket, Session::unsent),
@@ -231,7 +232,7 @@ impl Local {
 
     /// Takes the mail of the other members and of the shards.
     pub(super) fn take_mail(&self, mailbox: &Mailbox) {
-        self.loopback.lock().take_mail(mailbox);
+        self.loopback.lock().take_mail(mailbox, &self.shared.node.held);
     }
 
     /// The number of requests under way.

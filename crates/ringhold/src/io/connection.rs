@@ -239,8 +239,8 @@ impl Connection {
         stall_max: Duration,
         idle_max: Option<Duration>,
     ) -> bool {
-        if self.session.is_paused() || self.session.awaits_room() {
-            // It waits for us.
+        if !self.is_blocked() && (self.session.is_paused() || self.session.awaits_room()) {
+            // It waits for us, and not we for it with answers that others need the room of.
             self.pace = Pace::new(now);
             return false;
         }

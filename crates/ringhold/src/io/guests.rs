@@ -4,6 +4,7 @@ use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_node::cells::Cells;
 use ringhold_node::forward::{Frame, GUEST_FIRST, place_of};
 use ringhold_node::guests::Guests;
+use ringhold_node::held::Held;
 use ringhold_node::session::{Progress, Session};
 use ringhold_node::turn::Sessions;
 use ringhold_types::id::Member;
@@ -38,7 +39,9 @@ impl Worker {
             }
             Ok(Frame::Answer { ticket, map, outcome }) => {
                 self.turn.answered(ticket, outcome);
-                self.with_session(ticket, |session, number| session.answered(number, map, outcome));
+                self.with_session(ticket, |it, number, held| {
+                    it.answered(number, map, outcome, held)
+                });
             }
             // A member that speaks another language is not to be understood; its requests end by their time.
             Err(_) => {}
@@ -46,11 +49,18 @@ impl Worker {
     }
 
     /// Tells the session that waits with `ticket` of something, and has it looked at if there is something to do.
-    fn with_session(&mut self, ticket: Ticket, tell: impl FnOnce(&mut Session, u32) -> bool) {
+    fn with_session(
+        &mut self,
+        ticket: Ticket,
+        tell: impl FnOnce(&mut Session, u32, &Held) -> bool,
+    ) {
         let (idx, number) = place_of(ticket);
         let mut everybody =
             Everybody { connections: &mut self.connections, guests: &mut self.guests };
-        if everybody.session(idx).is_some_and(|session| tell(session, number)) {
+        if everybody
+            .session(idx)
+            .is_some_and(|session| tell(session, number, &self.shared.node.held))
+        {
             self.enqueue(idx);
         }
     }
@@ -73,7 +83,7 @@ impl Worker {
 
     /// A request to another member was not sent.
     pub(super) fn was_not_sent(&mut self, ticket: Ticket) {
-        self.with_session(ticket, |session, number| session.unsent(number));
+        self.with_session(ticket, |session, number, _| session.unsent(number));
     }
 
     /// What was sent to a member may be lost.

@@ -5,6 +5,7 @@ use std::io;
 use mio::{Poll, Waker};
 use parking_lot::Mutex;
 use ringhold_cluster::replication::{Release, Ticket};
+use ringhold_node::forward::long_answer_len;
 use ringhold_types::id::Member;
 use tokio::sync::Notify;
 
@@ -106,6 +107,15 @@ impl Mailbox {
             // A worker whose bell cannot be rung reads its mail with its next tick.
             drop(self.bell.ring());
         }
+    }
+
+    /// The bytes of long answers of `member` that wait.
+    pub(crate) fn answers_len(&self, member: Member) -> usize {
+        let len_of = |mail: &Mail| {
+            let Mail::Request { from, frame } = mail else { return 0 };
+            if *from == member { long_answer_len(frame) } else { 0 }
+        };
+        self.letters.lock().iter().flatten().map(len_of).sum()
     }
 
     pub(crate) fn take(&self) -> Vec<Mail> {

@@ -1,6 +1,7 @@
 //! A whole node over real sockets on loopback: what only the edge can get wrong.
 #![cfg(not(shuttle))]
 
+mod answers;
 mod bodies;
 mod client;
 mod cluster;

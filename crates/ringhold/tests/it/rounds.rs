@@ -10,18 +10,18 @@ use crate::routing::{http, resp, trio, with_lost_slots};
 use crate::{Client, DEADLINE, send};
 
 /// Keys of different slots that `node` is the primary of.
-fn keys_of<const N: usize>(node: &Node) -> [String; N] {
+pub(crate) fn keys_of<const N: usize>(node: &Node) -> [String; N] {
     let mut client = Client::connect(&node.resp_cluster()[0]);
-    let mut keys = (0..100).map(|number| format!("k{number}")).filter(|key| {
+    let mut keys = (0..1000).map(|number| format!("k{number}")).filter(|key| {
         client.send(format!("EXISTS {key}\r\n"));
         client.line() == ":0"
     });
-    std::array::from_fn(|_| keys.next().expect("each node has some of a hundred keys"))
+    std::array::from_fn(|_| keys.next().expect("each node has some of a thousand keys"))
 }
 
 /// Sends commands together, and expects these lines.
 #[track_caller]
-fn check(client: &mut Client, commands: &str, lines: &str) {
+pub(crate) fn check(client: &mut Client, commands: &str, lines: &str) {
     client.send(format!("{}\r\n", commands.replace("; ", "\r\n")));
     for line in lines.split("; ") {
         assert_eq!(client.line(), line, "{commands}");

@@ -300,6 +300,13 @@ impl Cells for Shards {
         self.post.borrow_mut().came.push((me, frame));
     }
 
+    fn undelivered_len(&self, to: Member, me: Member) -> usize {
+        let post = self.post.borrow();
+        let frames = if to == me { &post.came } else { &post.requests };
+        let of_member = frames.iter().filter(|(member, _)| *member == to);
+        of_member.map(|(_, frame)| ringhold_node::forward::long_answer_len(frame)).sum()
+    }
+
     fn count(&self) -> usize {
         self.cells.len()
     }

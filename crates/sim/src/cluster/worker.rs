@@ -286,7 +286,13 @@ impl Worker {
                 }
                 Frame::Answer { ticket, map, outcome } => {
                     self.turn.answered(ticket, outcome);
-                    self.with_session(ticket, |it, number| it.answered(number, map, outcome));
+                    let (idx, number) = place_of(ticket);
+                    let (connections, guests) = (&mut self.connections, &mut self.guests);
+                    let session = Everybody { connections, guests }.into_session(idx);
+                    if session.is_some_and(|it| it.answered(number, map, outcome, &self.node.held))
+                    {
+                        self.enqueue(idx);
+                    }
                 }
             }
         }

@@ -1,0 +1,108 @@
+//! Long answers of other nodes: more are asked for at once than may be under way.
+
+use std::io::{self, Read};
+use std::time::Duration;
+
+use ringhold::Node;
+use ringhold::settings::Settings;
+
+use crate::Client;
+use crate::cluster::{await_all, named, replicated, start};
+use crate::rounds::{check, keys_of};
+use crate::routing::resp;
+
+/// The bytes of a long value: eight of them are less than a reply may have, nine are more.
+const LEN: usize = 8_000_000;
+
+/// Two nodes with room for long values.
+fn pair() -> [Node; 2] {
+    let start = |name, join: &[&Node]| {
+        Node::start(&Settings { memory: 1 << 30, ..named(name, join) }).expect("it starts")
+    };
+    let first = start("a", &[]);
+    let second = start("b", &[&first]);
+    await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
+    [first, second]
+}
+
+fn fill(client: &mut Client, key: &str, len: usize) {
+    check(client, &format!("SETRANGE {key} {} x", len - 1), &format!(":{len}"));
+}
+
+#[track_caller]
+fn expect_value(client: &mut Client, len: usize) {
+    assert_eq!(client.line(), format!("${len}"));
+    let mut value = (&client.stream).take(len as u64 - 1);
+    io::copy(&mut value, &mut io::sink()).expect("the node answers");
+    client.expect("x\r\n");
+}
+
+#[test]
+fn many_who_read_a_long_value_of_another_node_get_it_and_writes_are_acknowledged() {
+    let nodes = pair();
+    let ([big, counter], writer) = (keys_of(&nodes[1]), &mut resp(&nodes[0]));
+    fill(writer, &big, LEN);
+    for command in ["GET", "GETEX"] {
+        let mut clients: Vec<_> = (0..40).map(|_| resp(&nodes[0])).collect();
+        clients.iter_mut().for_each(|client| client.send(format!("{command} {big}\r\n")));
+        std::thread::scope(|scope| {
+            for client in &mut clients {
+                scope.spawn(|| expect_value(client, LEN));
+            }
+            (0..10).for_each(|_| check(writer, &format!("SET {counter} 1"), "+OK"));
+        });
+    }
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn a_pipeline_reads_long_values_of_another_node_before_it_deletes_them() {
+    let nodes = pair();
+    let (keys, client) = (keys_of::<100>(&nodes[1]), &mut resp(&nodes[0]));
+    let len_of = |number| LEN / 4 + number;
+    keys.iter().enumerate().for_each(|(number, key)| fill(client, key, len_of(number)));
+    for command in ["GET", "DEL"] {
+        client.send(keys.iter().map(|key| format!("{command} {key}\r\n")).collect::<String>());
+    }
+    (0..keys.len()).for_each(|number| expect_value(client, len_of(number)));
+    client.expect(":1\r\n".repeat(keys.len()));
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn a_transaction_on_several_nodes_reads_no_more_than_a_reply_may_have() {
+    const COUNT: usize = 100;
+    let nodes = pair();
+    let ([[own], [others]], client) = (nodes.each_ref().map(keys_of), &mut resp(&nodes[0]));
+    for (big, small) in [(&own, &others), (&others, &own)] {
+        fill(client, big, LEN);
+        let reads = format!("GET {big}; ").repeat(COUNT);
+        let queued = "; +QUEUED".repeat(COUNT + 2);
+        check(client, &format!("MULTI; {reads}DEL {big}; DEL {small}"), &format!("+OK{queued}"));
+        client.send("EXEC\r\n");
+        assert_eq!(client.line(), format!("*{}", COUNT + 2));
+        (0..9).for_each(|_| expect_value(client, LEN));
+        client.expect("-ERR executed, but the replies would exceed 64 MiB\r\n".repeat(COUNT - 9));
+        client.expect(":1\r\n:0\r\n");
+    }
+    for node in &nodes {
+        let info = resp(node).info();
+        let hits = info.lines().find_map(|line| line.strip_prefix("keyspace_hits:"));
+        let hits: usize = hits.expect("it is there").parse().expect("a number");
+        assert!(hits < COUNT / 2, "{hits} values were read");
+    }
+    nodes.into_iter().for_each(Node::stop);
+}
+
+#[test]
+fn who_takes_no_answers_of_another_node_does_not_keep_their_room() {
+    let idle_timeout = Duration::from_secs(2);
+    let first = Node::start(&Settings { idle_timeout, ..named("a", &[]) }).expect("it starts");
+    let second = start("b", &[&first]);
+    await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
+    let ([big], mut client) = (keys_of(&second), resp(&first));
+    fill(&mut client, &big, LEN);
+    client.send(format!("GET {big}\r\n").repeat(20));
+    resp(&first).await_info("connected_clients:1");
+    [second, first].into_iter().for_each(Node::stop);
+}
