@@ -2,7 +2,7 @@
 //!
 //! That of a read which finds none is dropped, and its request is put off like one for which the other member had no room. Such a request is
 //! sent again when its reply is the next to leave and its client takes answers. Nothing overtakes it: later requests on its slot wait, as they do
-//! for any that is with another member. See docs/decisions/0075-room-for-answers-between-nodes.md.
+//! for any that is with another member. See docs/decisions/0070-room-for-answers-between-nodes.md.
 
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};

@@ -94,9 +94,11 @@ impl Part {
         matches!(self.state, State::Answered(_) | State::Failed(_))
     }
 
-    /// Whether later commands of its transaction on its slots wait: it may yet be put off, and they must not overtake it.
+    /// Whether later commands of its transaction on its slots wait: it may yet be put off, or repeated by a newer map, and they must
+    /// not overtake it.
     fn is_barrier(&self) -> bool {
-        self.queued.is_some_and(|kind| kind != Kind::Write) && !self.is_over()
+        let is_of_member = matches!(self.to, Route::Member(..));
+        self.queued.is_some_and(|kind| kind != Kind::Write || is_of_member) && !self.is_over()
     }
 
     /// Whether it is with a member that another has taken the slot over from: an answer may never come.
@@ -431,8 +433,12 @@ impl Parts {
         let of_members = |part: &&mut Part| {
             matches!(part.to, Route::Member(..)) && !matches!(part.state, State::Failed(_))
         };
-        self.parts.iter_mut().filter(of_members).for_each(|part| part.repeat(idx));
-        self.over = 0;
+        // Not those before a command that a transaction has come to: a flush would undo it.
+        let mut reached = self.parts.iter().take(self.over + 1);
+        let from =
+            reached.rposition(|part| matches!(part.to, Route::Slot(_))).map_or(0, |at| at + 1);
+        self.parts[from..].iter_mut().filter(of_members).for_each(|part| part.repeat(idx));
+        self.over = self.over.min(from);
         self.move_window();
     }
 
@@ -524,7 +530,7 @@ impl Parts {
             match part.to {
                 _ if number >= self.over + WINDOW => break,
                 Route::Slot(slot) if barred.contains(&slot) => continue,
-                Route::Member(..) if !barred.is_empty() => break,
+                Route::Member(..) if part.queued.is_some() && number > self.over => break,
                 Route::Slot(_) | Route::Member(..) => {}
             }
             if part.is_deserted(view, now) {

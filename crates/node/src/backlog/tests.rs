@@ -349,6 +349,23 @@ fn a_flush_that_a_member_may_have_done_is_in_doubt_when_it_is_not_asked_again() 
     }
 }
 
+#[test]
+fn a_flush_in_a_transaction_is_not_repeated_after_a_later_write() {
+    let mut world = World::new();
+    let (all, one) = (Route::Member(FOUNDER, b"+OK\r\n"), Route::Slot(Slot::MIN));
+    let mut waits = parts(&[all, one, all], Merge::Each(vec![(Merge::One, 1); 3]));
+    waits.others_mut().expect("parts").set_kinds(&[Kind::Write, Kind::Write, Kind::Read]);
+    world.push(0, waits, "");
+    for (number, by, answer) in [(0, 1, "+OK\r\n"), (1, 0, "+OK\r\n"), (2, 3, ":1\r\n")] {
+        world.now = world.now.after(RETRY_EVERY);
+        world.look();
+        assert_eq!(world.sent, number as usize + 1, "one at a time, each once");
+        assert!(world.backlog.answer(number, MapIdx(by), Outcome::Done(answer.as_bytes())));
+        Arc::make_mut(&mut world.view.map).idx.0 += 1;
+    }
+    world.leaves("*3\r\n+OK\r\n+OK\r\n:1\r\n");
+}
+
 /// A session with reads that are with another member.
 fn reading(world: &mut World, count: u32) -> Session {
     (0..count).for_each(|number| world.push(number, Waits::Others(asked(false)), ""));

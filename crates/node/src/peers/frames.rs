@@ -55,7 +55,9 @@ impl Frames {
         }
         let to = channel_of(to, message);
         let at = self.open.iter().position(|(channel, _)| *channel == to).unwrap_or_else(|| {
-            self.open.push((to, Vec::with_capacity(USUAL_LEN)));
+            // Transfers fill theirs, and more: growing would copy it.
+            let len = if to.1 == Lane::Transfers { FULL_LEN + USUAL_LEN } else { USUAL_LEN };
+            self.open.push((to, Vec::with_capacity(len)));
             self.open.len() - 1
         });
         let (_, frame) = &mut self.open[at];

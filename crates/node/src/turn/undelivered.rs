@@ -2,10 +2,11 @@
 //!
 //! How long an answer is shows when its request is executed. That of a read is dropped if there is no room; a write that may answer with a
 //! value is not begun then. Either is answered [`Outcome::Later`](crate::forward::Outcome::Later), and nothing waits here: short answers
-//! pass. See docs/decisions/0075-room-for-answers-between-nodes.md.
+//! pass. See docs/decisions/0070-room-for-answers-between-nodes.md.
 //!
 //! Bounds: for each member twice [`UNDELIVERED_LEN_MAX`] and one answer, and as much for each further worker that makes some at the same moment.
 
+use ringhold_cluster::marks::mark;
 use ringhold_types::id::Member;
 use ringhold_wire::resp::table::CommandId;
 
@@ -115,6 +116,7 @@ impl Turn {
             *total += len;
             return self.undelivered.of_guests.push((connection, guest.from, len));
         }
+        mark("answer.put-off");
         guest.answering = Answering::PutOff;
         self.output.truncate(from.0, from.1);
         self.waiting.clear();

@@ -5,7 +5,7 @@
 //! here, up to [`UNSENT_LEN_MAX`], until the cluster's thread hears that it takes more.
 
 use std::collections::VecDeque;
-use std::io::{self, Write};
+use std::io::{self, IoSlice, Write};
 use std::net::Shutdown;
 
 use ringhold_node::forward::long_answer_len;
@@ -18,8 +18,10 @@ pub(super) const HEAD_LEN: usize = 4;
 /// The most bytes that wait for a node that does not read, beside the longest frame; one that would pass it is not taken,
 /// unless it is an answer.
 const UNSENT_LEN_MAX: usize = 64 << 20;
-/// Frames are put together in pieces of at least so many bytes, each of which is one write.
-const PIECE_LEN: usize = 64 << 10;
+/// Shorter frames are put together in pieces of at least so many bytes; others are not copied.
+const PIECE_LEN: usize = 16 << 10;
+/// The most pieces of one write.
+const PIECES_MAX: usize = 16;
 
 /// What leaves on a connection.
 #[derive(Debug)]
@@ -104,14 +106,14 @@ impl Outlet {
         let Some(head) = head else { return Err(frame) };
         self.unsent_len += HEAD_LEN + frame.len();
         if self.pieces.back().is_none_or(|piece| piece.len() >= PIECE_LEN) {
-            self.pieces.push_back(Vec::with_capacity(HEAD_LEN + frame.len().min(PIECE_LEN)));
+            let copied = if frame.len() < PIECE_LEN { frame.len() } else { 0 };
+            self.pieces.push_back(Vec::with_capacity(HEAD_LEN + copied));
         }
         if let Some(piece) = self.pieces.back_mut() {
             piece.extend_from_slice(&head.to_le_bytes());
             if frame.len() < PIECE_LEN {
                 piece.extend_from_slice(&frame);
             } else {
-                // A long one is not copied.
                 self.pieces.push_back(frame);
             }
         }
@@ -133,8 +135,17 @@ impl Outlet {
     /// The connection is broken, which the cluster's thread is told by the kernel too.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         let Some(socket) = &mut self.socket else { return Ok(()) };
-        while let Some(piece) = self.pieces.front() {
-            match socket.write(&piece[self.sent..]) {
+        while let Some(first) = self.pieces.front() {
+            let mut slices = [IoSlice::new(&first[self.sent..]); PIECES_MAX];
+            let count = self.pieces.len().min(PIECES_MAX);
+            (1..count).for_each(|idx| slices[idx] = IoSlice::new(&self.pieces[idx]));
+            // One piece, as most are, is cheaper without a vector.
+            let written = if count == 1 {
+                socket.write(&slices[0])
+            } else {
+                socket.write_vectored(&slices[..count])
+            };
+            match written {
                 Ok(len) => {
                     self.sent += len;
                     self.unsent_len -= len;
@@ -145,9 +156,8 @@ impl Outlet {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             }
-            if self.sent == piece.len() {
-                self.sent = 0;
-                self.pieces.pop_front();
+            while let Some(piece) = self.pieces.pop_front_if(|piece| piece.len() <= self.sent) {
+                self.sent -= piece.len();
             }
         }
         Ok(())
@@ -181,5 +191,27 @@ mod tests {
             assert!(theirs.read(&mut piece).expect("it is open") > 0);
         }
         assert_eq!(outlet.answers_len(), 0);
+    }
+
+    #[test]
+    fn frames_of_any_length_arrive_in_order_however_little_the_kernel_takes() {
+        let (near, mut far) = UnixStream::pair().expect("there are sockets");
+        near.set_nonblocking(true).expect("it is a socket");
+        let (mut outlet, mut expected) = (Outlet::new(near.into()), Vec::new());
+        for (number, len) in
+            (0..200).zip([0, 9, PIECE_LEN - 1, PIECE_LEN, 100_000].into_iter().cycle())
+        {
+            let frame = vec![number; len];
+            expected.extend(u32::try_from(len).expect("it is short").to_le_bytes());
+            expected.extend(&frame);
+            outlet.send(frame).expect("there is room");
+        }
+        let (mut came, mut scratch) = (Vec::<u8>::new(), [0; 7001]);
+        while came.len() < expected.len() {
+            outlet.flush().expect("it is open");
+            let len = far.read(&mut scratch).expect("it is open");
+            came.extend(&scratch[..len]);
+        }
+        assert!(came == expected && outlet.unsent_len() == 0);
     }
 }

@@ -1,6 +1,6 @@
 //! What has to happen in the cluster's runs, and in which share of them: seeds of full length, some dozens of them.
 //!
-//! `map.…` are the commands of the metadata log, `fence.…`, `accusation.…`, `removal.…`, `death.…`, `room.…`, `lead.…`, `session.…` and `detour.…` arms of the protocol
+//! `map.…` are the commands of the metadata log, `fence.…`, `accusation.…`, `removal.…`, `death.…`, `room.…`, `lead.…`, `session.…`, `answer.…` and `detour.…` arms of the protocol
 //! ([`ringhold_cluster::marks`]), `fault.…` the simulator's faults, `own.…` those of [`super::faults`].
 
 use crate::coverage::{Minimum, minimum, rare};
@@ -101,6 +101,7 @@ pub const MINIMUMS: &[Minimum] = &[
     rare("removal.gave-up", 2000),
     minimum("removal.slow", 5),
     minimum("removal.planned", 50),
+    minimum("answer.put-off", 60),
     minimum("session.reconnected", 60),
     minimum("lead.abdicates", 20),
     minimum("detour.taken", 40),

@@ -2,7 +2,7 @@
 //!
 //! What they want told waits in the [`Post`], as at the real edge, until the node has it carried on.
 
-use std::cell::{Ref, RefCell, RefMut};
+use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -27,6 +27,9 @@ use crate::cluster::journal::Journal;
 use crate::cluster::memory::Memory;
 use crate::cluster::worker::Worker;
 use crate::machine::Outputs;
+
+/// The network has no bandwidth, so nothing waits for it: one long answer in so many finds its connection full all the same.
+const CONGESTED_EVERY: u64 = 8;
 
 /// What is to be told to other members, and to the clients that wait here.
 #[derive(Debug, Default)]
@@ -75,6 +78,8 @@ pub struct Shards {
     evicted: u64,
     /// The last view of a node that founded a cluster and is alone in it still.
     alone: Option<Arc<View>>,
+    /// How often room for a long answer was asked for.
+    room_asked: Cell<u64>,
 }
 
 impl Shards {
@@ -103,6 +108,7 @@ impl Shards {
             evicted: 0,
             conditions,
             journal: None,
+            room_asked: Cell::new(0),
             alone: is_founder.then(|| Arc::clone(&view)),
         };
         if !is_founder {
@@ -300,11 +306,9 @@ impl Cells for Shards {
         self.post.borrow_mut().came.push((me, frame));
     }
 
-    fn undelivered_len(&self, to: Member, me: Member) -> usize {
-        let post = self.post.borrow();
-        let frames = if to == me { &post.came } else { &post.requests };
-        let of_member = frames.iter().filter(|(member, _)| *member == to);
-        of_member.map(|(_, frame)| ringhold_node::forward::long_answer_len(frame)).sum()
+    fn undelivered_len(&self, _to: Member, _me: Member) -> usize {
+        let asked = self.room_asked.replace(self.room_asked.get() + 1);
+        if asked.is_multiple_of(CONGESTED_EVERY) { usize::MAX / 2 } else { 0 }
     }
 
     fn count(&self) -> usize {
