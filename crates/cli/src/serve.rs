@@ -47,6 +47,9 @@ pub(crate) struct ServeArgs {
     #[arg(long, env = "RINGHOLD_BOOTSTRAP", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
     bootstrap: Option<bool>,
+    /// Once, for the node that decided alone: go on by the log in --data-dir although the other nodes say nothing. They must be gone
+    #[arg(long)]
+    force_alone: bool,
     /// A file with the secret that all nodes of the cluster have: at least 16 random bytes
     #[arg(long, env = "RINGHOLD_SECRET_FILE", value_name = "FILE")]
     secret_file: Option<PathBuf>,
@@ -317,9 +320,11 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<Settings> {
     }
     settings.announce_peer = args.announce_peer.or(file.announce_peer);
     settings.join = args.join.or(file.join).unwrap_or_default();
-    if args.bootstrap.or(file.bootstrap).unwrap_or(false) {
-        settings.alone = Alone::Founds;
-    }
+    settings.alone = match args.bootstrap.or(file.bootstrap) {
+        _ if args.force_alone => Alone::GoesOn,
+        Some(true) => Alone::Founds,
+        Some(false) | None => Alone::Waits,
+    };
     settings.secret_file = args.secret_file.or(file.secret_file);
     settings.data_dir = args.data_dir.or(file.data_dir);
     settings.node = args.node.or(file.node).unwrap_or_else(|| default_name(&host, &settings));
@@ -339,9 +344,7 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<Settings> {
     if let Some(ByteCount(max)) = args.max_value.or(file.max_value) {
         settings.value_len_max = Some(usize::try_from(max).unwrap_or(usize::MAX));
     }
-    if let Some(threads) = args.threads.or(file.threads) {
-        settings.threads = threads;
-    }
+    settings.threads = args.threads.or(file.threads).unwrap_or(settings.threads);
     settings.password_file = args.password_file.or(file.password_file);
     settings.is_insecure = args.insecure.or(file.insecure).unwrap_or(false);
     let disabled = args.disable_command.or(file.disable_command).unwrap_or_default();

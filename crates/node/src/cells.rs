@@ -16,6 +16,7 @@ use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
+use crate::forward::Length;
 use crate::shard_cell::ShardCell;
 use crate::tour::Tour;
 
@@ -49,9 +50,9 @@ pub trait Cells: 'static {
     /// Has a frame of [`crate::forward`] executed by this member, which is `me`, as if another had sent it.
     fn request_here(&self, me: Member, frame: Vec<u8>);
 
-    /// The bytes of long answers ([`crate::forward::long_answer_len`]) that wait here on their way to `to`, which may be this
+    /// The bytes of long answers ([`crate::forward::long_answer_len`]) of this `length` that wait here on their way to `to`, which may be this
     /// member, `me`.
-    fn undelivered_len(&self, to: Member, me: Member) -> usize;
+    fn undelivered_len(&self, to: Member, me: Member, length: Length) -> usize;
 
     /// The number of shards, a power of two.
     fn count(&self) -> usize;

@@ -17,6 +17,8 @@ use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes, e
 use ringhold_cluster::replication::Ticket;
 use ringhold_types::id::{MapIdx, Member, NamespaceId};
 
+use crate::held::FREE_LEN_MAX;
+
 /// The bits of a ticket below the number of its connection, and below that of its worker.
 const CONNECTION_SHIFT: u32 = 32;
 const WORKER_SHIFT: u32 = 54;
@@ -230,6 +232,28 @@ pub fn ticket_of(frame: &[u8]) -> Option<Ticket> {
     let (&tag, rest) = frame.split_first()?;
     let ticket = Ticket(u64::from_le_bytes(*rest.first_chunk()?));
     matches!(tag, ASK | ASK_LOAN).then_some(ticket)
+}
+
+/// How long an answer is that is not short. Each class has room of its own, so that neither keeps the other waiting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Length {
+    /// Up to [`FREE_LEN_MAX`].
+    Medium,
+    /// More.
+    Large,
+}
+
+impl Length {
+    /// That of an answer of `len` bytes.
+    #[must_use]
+    pub fn of(len: usize) -> Self {
+        if len > FREE_LEN_MAX { Self::Large } else { Self::Medium }
+    }
+
+    /// The sum of those of `lens` that are of this class.
+    pub fn sum(self, lens: impl Iterator<Item = usize>) -> usize {
+        lens.filter(|&len| Self::of(len) == self).sum()
+    }
 }
 
 /// The bytes of a frame that is an answer, and not a short one; of any other 0.

@@ -17,6 +17,7 @@ use ringhold_types::time::{Instant, Now};
 use crate::auth::Passwords;
 use crate::cells::Cells;
 use crate::clients::{ClientRecord, Clients};
+use crate::forward::Length;
 use crate::held::{FREE_LEN_MAX, HELD_LEN_MAX, Held};
 use crate::load::Load;
 use crate::session::Session;
@@ -43,7 +44,7 @@ impl Cells for Bare {
 
     fn request_here(&self, _me: Member, _frame: Vec<u8>) {}
 
-    fn undelivered_len(&self, _to: Member, _me: Member) -> usize {
+    fn undelivered_len(&self, _to: Member, _me: Member, _length: Length) -> usize {
         0
     }
 

@@ -154,9 +154,9 @@ impl fmt::Display for ClusterError {
             Self::Unreachable(error) => error.fmt(f),
             Self::CutOff { peers } => write!(
                 f,
-                "data-dir: this node decided alone, and the others say nothing, so they may have gone on without it: mend the \
-                 network, or, if they are gone, start it with --join {} --bootstrap",
-                peers.join(",")
+                "data-dir: this node decided alone, and the others ({}) say nothing, so they may have gone on without it: mend \
+                 the network, or, if they are gone, start it once with --force-alone",
+                peers.join(", ")
             ),
             Self::Differs { setting, told, has } => write!(
                 f,

@@ -18,7 +18,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::command::Command;
 use ringhold_cluster::replication::{Event, Outbox, Release, Ticket};
-use ringhold_node::forward;
+use ringhold_node::forward::{self, Length};
 use ringhold_node::peers::{Channel, Frames, Lane};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
@@ -199,20 +199,25 @@ impl Post {
         self.is_due.store(true, Ordering::Release);
     }
 
-    /// The bytes of long answers that wait to be sent to another member.
-    pub(crate) fn unsent_len(&self, to: Member) -> usize {
+    /// The bytes of answers of this `length` that wait to be sent to another member.
+    pub(crate) fn unsent_len(&self, to: Member, length: Length) -> usize {
         let channels = self.channels.read();
         // Held meanwhile, so that none is on its way from here to there.
         let outlet = channels.get(&(to, Lane::Requests)).map(|outlet| outlet.lock());
         let outgoing = self.outgoing.lock();
         let of_member = outgoing.requests.iter().filter(|(member, _)| *member == to);
-        let here: usize = of_member.map(|(_, frame)| forward::long_answer_len(frame)).sum();
-        here + outlet.map_or(0, |outlet| outlet.answers_len())
+        let here = length.sum(of_member.map(|(_, frame)| forward::long_answer_len(frame)));
+        here + outlet.map_or(0, |outlet| outlet.answers_len(length))
     }
 
-    /// The bytes of long answers of `from` that wait in mailboxes.
-    pub(crate) fn unread_len(&self, from: Member) -> usize {
-        self.workers.get().into_iter().flatten().map(|worker| worker.answers_len(from)).sum()
+    /// The bytes of answers of `from` and of this `length` that wait in mailboxes.
+    pub(crate) fn unread_len(&self, from: Member, length: Length) -> usize {
+        self.workers
+            .get()
+            .into_iter()
+            .flatten()
+            .map(|worker| worker.answers_len(from, length))
+            .sum()
     }
 
     /// Sends an operator's command to the metadata leader. It may be lost: the map says whether it was done.

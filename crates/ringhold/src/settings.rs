@@ -116,13 +116,16 @@ pub enum Drain {
     Primaries,
 }
 
-/// What a node does that was told whom to join, and finds no cluster there.
+/// What a node does that finds no cluster where it was told to join, or where its log says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alone {
     /// It waits for one, for a while.
     Waits,
     /// It founds one, or joins who does so: `bootstrap`.
     Founds,
+    /// It waits too, unless it is the only voter of the log in its data directory: then it goes on even though other nodes say nothing, and
+    /// may have taken over. For one start: `force-alone`.
+    GoesOn,
 }
 
 /// What becomes of a log in the data directory that is damaged or another cluster's.

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringhold_cluster::view::View;
 use ringhold_node::cells::Cells;
+use ringhold_node::forward::Length;
 use ringhold_node::shard_cell::ShardCell;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
@@ -117,8 +118,8 @@ impl Cells for Shards {
         self.post.request_came(me, frame);
     }
 
-    fn undelivered_len(&self, to: Member, me: Member) -> usize {
-        if to == me { self.post.unread_len(me) } else { self.post.unsent_len(to) }
+    fn undelivered_len(&self, to: Member, me: Member, length: Length) -> usize {
+        if to == me { self.post.unread_len(me, length) } else { self.post.unsent_len(to, length) }
     }
 
     #[inline]

@@ -63,8 +63,6 @@ pub(crate) struct Part {
     is_write: bool,
     /// Whether it is a write that is asked for anew although it may have been done.
     may_be_done: bool,
-    /// What it is, if it is a command of a transaction.
-    queued: Option<Kind>,
     state: State,
 }
 
@@ -86,19 +84,12 @@ impl Part {
     /// A part that was not sent yet.
     pub(crate) fn new(frame: Vec<u8>, to: Route, is_write: bool) -> Self {
         let state = State::Unsent(MapIdx(0), Instant(0));
-        Self { frame, to, is_write, may_be_done: false, queued: None, state }
+        Self { frame, to, is_write, may_be_done: false, state }
     }
 
     /// Whether it is answered, or will not be.
     fn is_over(&self) -> bool {
         matches!(self.state, State::Answered(_) | State::Failed(_))
-    }
-
-    /// Whether later commands of its transaction on its slots wait: it may yet be put off, or repeated by a newer map, and they must
-    /// not overtake it.
-    fn is_barrier(&self) -> bool {
-        let is_of_member = matches!(self.to, Route::Member(..));
-        self.queued.is_some_and(|kind| kind != Kind::Write || is_of_member) && !self.is_over()
     }
 
     /// Whether it is with a member that another has taken the slot over from: an answer may never come.
@@ -168,7 +159,8 @@ impl Part {
         let State::Unsent(idx, after) = self.state else { return };
         let (to, map) = match self.to {
             Route::Slot(slot) => (view.map.slot(slot).primary, MapIdx(0)),
-            Route::Member(member, nothing) if !is_primary(view, member) => {
+            // One that has copies alone has a load, and may have begun operations.
+            Route::Member(member, nothing) if view.map.is_empty_handed(member) => {
                 self.state = State::Answered(nothing.to_vec());
                 return;
             }
@@ -276,10 +268,10 @@ impl Parts {
         }
     }
 
-    /// Says what each part is, if they are commands of a transaction.
+    /// Says which parts write, if they are commands of a transaction.
     pub(crate) fn set_kinds(&mut self, kinds: &[Kind]) {
         for (part, &kind) in self.parts.iter_mut().zip(kinds) {
-            (part.queued, part.is_write) = (Some(kind), kind != Kind::Read);
+            part.is_write = kind != Kind::Read;
         }
     }
 
@@ -433,13 +425,20 @@ impl Parts {
         let of_members = |part: &&mut Part| {
             matches!(part.to, Route::Member(..)) && !matches!(part.state, State::Failed(_))
         };
-        // Not those before a command that a transaction has come to: a flush would undo it.
-        let mut reached = self.parts.iter().take(self.over + 1);
-        let from =
-            reached.rposition(|part| matches!(part.to, Route::Slot(_))).map_or(0, |at| at + 1);
+        let from = self.command_start();
         self.parts[from..].iter_mut().filter(of_members).for_each(|part| part.repeat(idx));
         self.over = self.over.min(from);
         self.move_window();
+    }
+
+    /// The first part of the command that a transaction has come to: to repeat an earlier one would put it behind that.
+    fn command_start(&self) -> usize {
+        let Merge::Each(commands) = &self.merge else { return 0 };
+        let ends = commands.iter().scan(0, |end, (_, count)| {
+            *end += count;
+            Some(*end)
+        });
+        ends.take_while(|&end| end <= self.over).last().unwrap_or(0)
     }
 
     /// Has members asked that have become primaries since the others were: they have slots of theirs now.
@@ -526,11 +525,12 @@ impl Parts {
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
         let (is_full, mut barred) = (self.are_full(), BTreeSet::new());
+        let are_queued = matches!(self.merge, Merge::Each(_));
         for (number, part) in self.parts.iter_mut().enumerate().skip(self.over) {
             match part.to {
                 _ if number >= self.over + WINDOW => break,
                 Route::Slot(slot) if barred.contains(&slot) => continue,
-                Route::Member(..) if part.queued.is_some() && number > self.over => break,
+                Route::Member(..) if are_queued && number > self.over => break,
                 Route::Slot(_) | Route::Member(..) => {}
             }
             if part.is_deserted(view, now) {
@@ -541,7 +541,8 @@ impl Parts {
             }
             part.send((now, is_late), view, send);
             self.over += usize::from(number == self.over && part.is_over());
-            if part.is_barrier() {
+            // It may yet be sent again, and later commands of its transaction must not overtake it.
+            if are_queued && !part.is_over() {
                 let Route::Slot(slot) = part.to else { break };
                 barred.insert(slot);
             }

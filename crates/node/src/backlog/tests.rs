@@ -239,6 +239,7 @@ fn what_was_done_is_not_done_again_when_members_are_asked_anew() {
     world.push(0, parts(&[Route::Slot(Slot::MIN), Route::Member(FOUNDER, b":0\r\n")], each), "");
     world.look();
     assert!(world.backlog.answer(0, MapIdx(0), Outcome::Done(b":1\r\n")));
+    world.look();
     assert!(world.backlog.answer(1, MapIdx(1), Outcome::Elsewhere(MapIdx(2))));
     Arc::make_mut(&mut world.view.map).idx = MapIdx(2);
     world.now = world.now.after(RETRY_EVERY);
@@ -317,9 +318,9 @@ fn long_answers_beyond_the_limit_of_a_reply_are_not_kept() {
     let mut world = World::new();
     let each = Merge::Each(vec![(Merge::AllOk, 1), (Merge::One, 1), (Merge::One, 1)]);
     world.push(0, parts(&[Route::Slot(Slot::MIN); 3], each), "");
-    world.look();
     let long = vec![b'+'; crate::execute::REPLY_LEN_MAX + 1];
     for (number, answer) in (0..).zip([&long[..], &long[..1000], b":1\r\n"]) {
+        world.look();
         assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(answer)));
     }
     world.leaves("*3\r\n+OK\r\n-ERR executed, but the replies would exceed 64 MiB\r\n:1\r\n");
@@ -364,6 +365,42 @@ fn a_flush_in_a_transaction_is_not_repeated_after_a_later_write() {
         Arc::make_mut(&mut world.view.map).idx.0 += 1;
     }
     world.leaves("*3\r\n+OK\r\n+OK\r\n:1\r\n");
+}
+
+#[test]
+fn no_write_of_a_transaction_overtakes_one_that_is_sent_again() {
+    let mut world = World::new();
+    world.push(0, parts(&[Route::Slot(Slot::MIN); 2], Merge::Each(vec![(Merge::One, 1); 2])), "");
+    let done = Outcome::Done(b"+OK\r\n");
+    for (sent, (number, outcome)) in
+        (1..).zip([(0, Outcome::Elsewhere(MapIdx(1))), (0, done), (1, done)])
+    {
+        world.now = world.now.after(RETRY_EVERY);
+        world.look();
+        assert_eq!(world.sent, sent);
+        assert!(world.backlog.answer(number, MapIdx(0), outcome));
+    }
+    world.leaves("*2\r\n+OK\r\n+OK\r\n");
+}
+
+#[test]
+fn a_member_that_is_primary_of_nothing_is_asked_unless_it_holds_nothing() {
+    let mut world = World::new();
+    let map = Arc::make_mut(&mut world.view.map);
+    let (name, announced) =
+        (NodeName::new("b").expect("a name"), Box::new(Announcement::of(2, 2, "b:1")));
+    map.apply(MapIdx(2), 1, &[Command::Register { name, after: Incarnation(0), announced }]);
+    let other = map.members().last().expect("it is registered");
+    let ask = |world: &mut World, number| {
+        world.push(number, parts(&[Route::Member(other, b":0\r\n")], Merge::Sum), "");
+        world.backlog.look(world.now, &world.view, |_, _| world.sent += 1);
+        world.sent
+    };
+    assert_eq!(ask(&mut world, 0), 0);
+    let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(2) };
+    let fill = Command::SetFilling { batch, members: vec![other], term: 1 };
+    Arc::make_mut(&mut world.view.map).apply(MapIdx(3), 1, &[fill]);
+    assert_eq!(ask(&mut world, 9), 1);
 }
 
 /// A session with reads that are with another member.
@@ -439,7 +476,7 @@ fn nothing_of_a_transaction_overtakes_a_command_that_may_be_put_off() {
     world.push(0, waits, "");
     let done = Outcome::Done(b":1;");
     for (sent, number, outcome) in
-        [(3, 0, done), (3, 3, done), (3, 1, Outcome::Later), (4, 1, done), (5, 2, done)]
+        [(2, 0, done), (3, 3, done), (3, 1, Outcome::Later), (4, 1, done), (5, 2, done)]
     {
         world.backlog.resume(Resume::Next, world.now, || true);
         world.look();

@@ -186,10 +186,10 @@ fn neighbours(candidate: &Candidate<'_>, ids: &[RaftId], candidates: &[Candidate
 /// a voter is not heard.
 fn crowded(voters: &[RaftId], candidates: &[Candidate<'_>]) -> Option<RaftId> {
     let heard = candidates.iter().filter(|it| it.presence == Presence::Heard);
-    let (voting, others): (Vec<&Candidate<'_>>, Vec<_>) =
-        heard.partition(|it| voters.contains(&it.id));
+    let voting: Vec<_> = heard.clone().filter(|it| voters.contains(&it.id)).collect();
+    let others = heard.filter(|it| !voters.contains(&it.id));
     let beside = |it: &&Candidate<'_>| neighbours(it, voters, candidates);
-    let fewest = others.iter().map(beside).min().filter(|_| voting.len() == voters.len())?;
+    let fewest = others.map(|it| beside(&it)).min().filter(|_| voting.len() == voters.len())?;
     voting.into_iter().max_by_key(beside).filter(|it| beside(it) > fewest).map(|it| it.id)
 }
 

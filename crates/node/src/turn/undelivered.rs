@@ -4,7 +4,7 @@
 //! value is not begun then. Either is answered [`Outcome::Later`](crate::forward::Outcome::Later), and nothing waits here: short answers
 //! pass. See docs/decisions/0070-room-for-answers-between-nodes.md.
 //!
-//! Bounds: for each member twice [`UNDELIVERED_LEN_MAX`] and one answer, and as much for each further worker that makes some at the same moment.
+//! Bounds: for each member three times [`UNDELIVERED_LEN_MAX`] and one answer, and as much for each further worker that makes some at the same moment.
 
 use ringhold_cluster::marks::mark;
 use ringhold_types::id::Member;
@@ -14,13 +14,12 @@ use super::routed::{Touched, With};
 use super::{Sessions, Turn, What};
 use crate::args::Args;
 use crate::cells::Cells;
-use crate::forward::SHORT_LEN_MAX;
-use crate::held::FREE_LEN_MAX;
+use crate::forward::{Length, SHORT_LEN_MAX};
 use crate::session::{Answering, Session, Speaks};
 use crate::spread::{self, Kind};
 
-/// While so many bytes of answers wait for a member no long one is added: a seventh of a second at 1 Gbit/s, which is what an acknowledgement
-/// may have to wait behind them. Answers up to [`FREE_LEN_MAX`] have as much again, so that those of large values leave them room.
+/// While so many bytes of answers of one [`Length`] wait for a member no other of it is added: a seventh of a second at 1 Gbit/s, which is what an acknowledgement
+/// may have to wait behind them.
 const UNDELIVERED_LEN_MAX: usize = 16 * 1024 * 1024;
 
 /// The long answers that are made and not delivered.
@@ -29,7 +28,7 @@ pub(super) struct Undelivered {
     /// Those of guests that are still here: the guest's number, who asked, and the bytes.
     of_guests: Vec<(usize, Member, usize)>,
     /// The bytes of all, for the members for which that was needed in this turn.
-    totals: Vec<(Member, usize)>,
+    totals: Vec<((Member, Length), usize)>,
 }
 
 impl Undelivered {
@@ -42,11 +41,12 @@ impl Undelivered {
         });
     }
 
-    /// The bytes that wait for `to`; the edge is asked once a turn.
-    fn total<C: Cells>(&mut self, to: Member, with: With<'_, C>) -> &mut usize {
-        let at = self.totals.iter().position(|(member, _)| *member == to).unwrap_or_else(|| {
-            let here: usize = self.of_guests.iter().filter(|it| it.1 == to).map(|it| it.2).sum();
-            self.totals.push((to, here + with.cells.undelivered_len(to, with.view.me)));
+    /// The bytes of answers of this `length` that wait for `to`; the edge is asked once a turn.
+    fn total<C: Cells>(&mut self, (to, length): (Member, Length), with: With<'_, C>) -> &mut usize {
+        let at = self.totals.iter().position(|(of, _)| *of == (to, length)).unwrap_or_else(|| {
+            let here = length.sum(self.of_guests.iter().filter(|it| it.1 == to).map(|it| it.2));
+            self.totals
+                .push(((to, length), here + with.cells.undelivered_len(to, with.view.me, length)));
             self.totals.len() - 1
         });
         &mut self.totals[at].1
@@ -66,8 +66,11 @@ impl Turn {
         let Some(guest) = session.guest.as_mut().filter(|_| kind != Kind::Read) else {
             return true;
         };
-        let has_room =
-            kind == Kind::Write || *self.undelivered.total(guest.from, with) < UNDELIVERED_LEN_MAX;
+        // Its length is not known yet. Medium ones pass their limit only by such answers, and by little unless there are many.
+        let is_free = |(length, most)| *self.undelivered.total((guest.from, length), with) < most;
+        let limits =
+            [(Length::Medium, 2 * UNDELIVERED_LEN_MAX), (Length::Large, UNDELIVERED_LEN_MAX)];
+        let has_room = kind == Kind::Write || limits.into_iter().all(is_free);
         guest.answering = if has_room { Answering::Final } else { Answering::PutOff };
         has_room
     }
@@ -104,10 +107,9 @@ impl Turn {
         let inserted: usize = self.output.inserts[from.1..].iter().map(|insert| insert.len).sum();
         let len = self.output.bytes.len() - from.0 + inserted;
         let Some(guest) = session.guest.as_mut().filter(|_| len > SHORT_LEN_MAX) else { return };
-        let total = self.undelivered.total(guest.from, with);
-        let room = if len > FREE_LEN_MAX { UNDELIVERED_LEN_MAX } else { 2 * UNDELIVERED_LEN_MAX };
+        let total = self.undelivered.total((guest.from, Length::of(len)), with);
         let is_kept = match guest.answering {
-            Answering::Repeatable => *total < room,
+            Answering::Repeatable => *total < UNDELIVERED_LEN_MAX,
             Answering::Final | Answering::Counted => true,
             Answering::PutOff => false,
         };

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
 use std::net::Shutdown;
 
-use ringhold_node::forward::long_answer_len;
+use ringhold_node::forward::{Length, long_answer_len};
 use socket2::Socket;
 
 use super::connection::FRAME_LEN_MAX;
@@ -73,9 +73,9 @@ impl Outlet {
         self.unsent_len
     }
 
-    /// Those of them that are long answers.
-    pub(crate) fn answers_len(&self) -> usize {
-        self.answers.iter().map(|(_, len)| len).sum()
+    /// Those of them that are answers of this `length`.
+    pub(crate) fn answers_len(&self, length: Length) -> usize {
+        length.sum(self.answers.iter().map(|&(_, len)| len))
     }
 
     fn longest(&self) -> usize {
@@ -186,11 +186,11 @@ mod tests {
         let (len, mut piece) = (answer.len(), vec![0; 1 << 20]);
         assert!(outlet.send_answer(answer).is_ok());
         while outlet.unsent_len() > 0 {
-            assert_eq!(outlet.answers_len(), len);
+            assert_eq!([Length::Medium, Length::Large].map(|it| outlet.answers_len(it)), [0, len]);
             outlet.flush().expect("it is open");
             assert!(theirs.read(&mut piece).expect("it is open") > 0);
         }
-        assert_eq!(outlet.answers_len(), 0);
+        assert_eq!(outlet.answers_len(Length::Large), 0);
     }
 
     #[test]

@@ -112,7 +112,7 @@ impl Here<'_> {
             Err(error) if error.is_final() => return Err(ClusterError::Unreachable(error)),
             found => found.ok(),
         };
-        if found.is_none() && log.is_leader() && settings.alone == Alone::Waits {
+        if found.is_none() && log.is_leader() && settings.alone != Alone::GoesOn {
             found = join::find_unless_gone(&peers, at, self.deadline).map_err(|error| {
                 if error.is_final() {
                     ClusterError::Unreachable(error)

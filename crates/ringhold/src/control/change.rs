@@ -67,6 +67,9 @@ impl Change {
             (Some(Command::DeclareDead { .. }), _) => {
                 Some("the node is declared dead: if it is started again, it joins as a new node")
             }
+            _ if back.is_empty() => {
+                Some("an earlier request has made this change: ask for the opposite one")
+            }
             // It ends its process as soon as it holds nothing, and does not ask.
             (_, Some(Command::DeclareDead { member, .. }))
                 if phase != Phase::Copying || !map.is_alive(*member) =>

@@ -138,8 +138,11 @@ impl State {
     /// One object of what each node tells in lines: its name, the sums, and a line for each slot.
     fn load_json(&self, texts: &[String]) -> Value {
         let view = self.shared.board.view();
-        let holders = view.iter().flat_map(|view| view.map.nodes());
-        let holders = holders.filter(|(_, it)| it.is_alive && !it.announced.is_witness);
+        let holders = view.iter().flat_map(|view| {
+            view.map
+                .nodes()
+                .filter(|(node, it)| it.is_alive && !view.map.is_empty_handed(it.member(*node)))
+        });
         let is_told = |name: &str| texts.iter().any(|text| text.lines().next() == Some(name));
         let names = holders.map(|(_, record)| record.name.as_str());
         let untold: Vec<&str> = names.filter(|name| !is_told(name)).collect();

@@ -38,6 +38,8 @@ const LOOK_PERIOD: Duration = Duration::from_millis(50);
 const COUNT_PERIOD: Duration = Duration::from_millis(500);
 /// A command that the map does not show is sent again after so many looks.
 const LOOKS_PER_COMMAND: usize = 4;
+/// What a leader has accepted is in the map after so many looks, or it is missed as a leader: that takes a second.
+const LOOKS_UNTIL_COMMITTED: usize = 30;
 /// A node that nobody needs any more has so long to end in order.
 const FAREWELL_MAX: Duration = Duration::from_secs(5);
 /// How long a request waits for its end before it is answered with an operation.
@@ -296,17 +298,21 @@ impl State {
     }
 
     async fn ask_for_one(&self, command: &Command, operation: &Operation) -> bool {
+        let mut looks_in_vain = 0;
         for look in 0.. {
             let Some(view) = self.shared.board.view() else { return false };
             if !view.map.is_changed_by(0, command) {
                 return true;
             }
-            // Of a node that is heard the leader never accepts that. Any other command may be on its way, and can be taken back only
-            // once it has arrived.
+            // A command may be on its way, and can be taken back only once it has arrived. This one the leader never accepts of a node
+            // that it hears: it is given up when a leader has had time to commit it.
             if operation.is_cancelled() && matches!(command, Command::DeclareDead { .. }) {
-                return false;
-            }
-            if look % LOOKS_PER_COMMAND == 0 {
+                looks_in_vain =
+                    if self.shared.board.keepers().is_led { looks_in_vain + 1 } else { 0 };
+                if looks_in_vain > LOOKS_UNTIL_COMMITTED {
+                    return false;
+                }
+            } else if look % LOOKS_PER_COMMAND == 0 {
                 self.shared.shards.post.operate(command.clone());
             }
             self.look_again(&view.map).await;

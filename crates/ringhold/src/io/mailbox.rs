@@ -5,7 +5,7 @@ use std::io;
 use mio::{Poll, Waker};
 use parking_lot::Mutex;
 use ringhold_cluster::replication::{Release, Ticket};
-use ringhold_node::forward::long_answer_len;
+use ringhold_node::forward::{Length, long_answer_len};
 use ringhold_types::id::Member;
 use tokio::sync::Notify;
 
@@ -109,13 +109,13 @@ impl Mailbox {
         }
     }
 
-    /// The bytes of long answers of `member` that wait.
-    pub(crate) fn answers_len(&self, member: Member) -> usize {
+    /// The bytes of answers of `member` and of this `length` that wait.
+    pub(crate) fn answers_len(&self, member: Member, length: Length) -> usize {
         let len_of = |mail: &Mail| {
             let Mail::Request { from, frame } = mail else { return 0 };
             if *from == member { long_answer_len(frame) } else { 0 }
         };
-        self.letters.lock().iter().flatten().map(len_of).sum()
+        length.sum(self.letters.lock().iter().flatten().map(len_of))
     }
 
     pub(crate) fn take(&self) -> Vec<Mail> {

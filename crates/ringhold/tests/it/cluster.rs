@@ -104,7 +104,9 @@ fn who_decided_alone_does_not_start_again_while_the_other_node_says_nothing() {
     first.abandon();
     second.abandon();
     let mute = TcpListener::bind(peer).expect("its port is free");
-    let told = Settings { join: vec![peer.to_string()], alone: Alone::Founds, ..settings.clone() };
+    let told = Settings { alone: Alone::GoesOn, ..settings.clone() };
+    // As when all nodes are started alike.
+    let settings = Settings { join: vec![peer.to_string()], alone: Alone::Founds, ..settings };
     std::thread::scope(|scope| {
         let starting = scope.spawn(|| Node::start(&settings));
         mute.incoming().take(5).for_each(drop);

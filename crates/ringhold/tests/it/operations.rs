@@ -355,6 +355,19 @@ fn a_node_whose_adding_is_cancelled_is_a_standby_node_again() {
 }
 
 #[test]
+fn a_request_that_only_repeats_another_is_not_cancelled() {
+    let nodes = trio();
+    slow_down(&nodes[0]);
+    let client = &mut http(&nodes[0]);
+    begin(client, "DELETE /v1/cluster/nodes/c", "");
+    await_all(&[&nodes[0]], "c leaves", |cluster| cluster.slots.moving > 0);
+    let cancel = begin(client, "DELETE /v1/cluster/nodes/c", "");
+    let (status, problem) = ask(client, &cancel, "");
+    assert!(status == 409 && problem.to_string().contains("earlier request"), "{problem}");
+    nodes.into_iter().for_each(Node::abandon);
+}
+
+#[test]
 fn what_cannot_be_taken_back_is_not_cancelled() {
     let [first, second, third] = trio();
     slow_down(&first);

@@ -13,6 +13,7 @@ use ringhold_cluster::view::{Leases, View};
 use ringhold_node::block;
 use ringhold_node::cells::Cells;
 use ringhold_node::content_types::ContentTypes;
+use ringhold_node::forward::Length;
 use ringhold_node::member::{self, Steps};
 use ringhold_node::peers::Frames;
 use ringhold_node::shard_cell::ShardCell;
@@ -306,7 +307,7 @@ impl Cells for Shards {
         self.post.borrow_mut().came.push((me, frame));
     }
 
-    fn undelivered_len(&self, _to: Member, _me: Member) -> usize {
+    fn undelivered_len(&self, _to: Member, _me: Member, _length: Length) -> usize {
         let asked = self.room_asked.replace(self.room_asked.get() + 1);
         if asked.is_multiple_of(CONGESTED_EVERY) { usize::MAX / 2 } else { 0 }
     }

@@ -62,7 +62,9 @@ fn no_way_around_is_taken_because_nodes_are_slow() {
         let overrides = Overrides { without, duration_ms, mode, ..Overrides::default() };
         let report = run(&crate::cluster::ENTRIES[0], seed, &overrides, false);
         assert!(report.anomaly.is_none(), "seed {seed}: {:?}", report.anomaly);
-        assert_eq!(report.coverage.of("detour.taken"), 0, "seed {seed}");
+        // Some seeds have a slow link whatever their mix.
+        let is_link_slow = report.coverage.of("own.distant") > 0;
+        assert!(is_link_slow || report.coverage.of("detour.taken") == 0, "seed {seed}");
         faults += slow.iter().map(|kind| report.coverage.of(kind.event())).sum::<u64>();
     }
     assert!(faults > 100, "nodes were slow: {faults}");
