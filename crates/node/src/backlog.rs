@@ -30,7 +30,7 @@ use crate::output::{Insert, Output};
 use long::ANSWERS_LEN_MAX;
 pub(crate) use long::{Claim, Resume};
 use parts::DESERTED;
-pub(crate) use parts::{Part, Parts, Route, Running};
+pub(crate) use parts::{About, Part, Parts, Route, Running};
 
 /// The most replies that wait on one connection.
 const REPLIES_MAX: usize = 4096;

@@ -256,10 +256,16 @@ impl Length {
     }
 }
 
-/// The bytes of a frame that is an answer, and not a short one; of any other 0.
+/// The bytes of the answer in a frame, without the frame's head, if it is not a short one; else 0. Who made the answer has gone by
+/// the same number for its [`Length`].
 #[must_use]
 pub fn long_answer_len(frame: &[u8]) -> usize {
-    if frame.len() > SHORT_LEN_MAX && frame.first() == Some(&ANSWER) { frame.len() } else { 0 }
+    match (frame.len() > SHORT_LEN_MAX).then(|| Frame::from_bytes(frame)) {
+        Some(Ok(Frame::Answer {
+            outcome: Outcome::Done(bytes) | Outcome::Lent(_, bytes), ..
+        })) if bytes.len() > SHORT_LEN_MAX => bytes.len(),
+        _ => 0,
+    }
 }
 
 /// Which of `workers` workers a frame of `from` is for: an answer goes to who asked (the number after the last worker's is
@@ -314,6 +320,17 @@ mod tests {
             assert_eq!(Frame::from_bytes(&bytes), Ok(frame));
             for len in 0..bytes.len() {
                 assert!(Frame::from_bytes(&bytes[..len]).is_err(), "{len} bytes are no frame");
+            }
+        }
+    }
+
+    #[test]
+    fn an_answer_is_as_long_in_its_frame_as_before() {
+        for len in [SHORT_LEN_MAX, SHORT_LEN_MAX + 1, FREE_LEN_MAX, FREE_LEN_MAX + 1] {
+            let (bytes, long) = (vec![0; len], if len > SHORT_LEN_MAX { len } else { 0 });
+            for outcome in [Outcome::Done(&bytes), Outcome::Lent(5000, &bytes)] {
+                let frame = Frame::Answer { ticket: ticket(0, 0, 0), map: MapIdx(0), outcome };
+                assert_eq!(long_answer_len(&frame.to_bytes()), long);
             }
         }
     }

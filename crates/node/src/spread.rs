@@ -12,7 +12,7 @@ use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::args::Args;
-use crate::backlog::Route;
+use crate::backlog::{About, Route};
 use crate::execute::Failure;
 use crate::merge::Merge;
 use crate::session::queue::Queue;
@@ -152,26 +152,24 @@ pub(crate) fn split(
     args: Args<'_>,
     (seed, members): Among<'_>,
 ) -> Result<(Vec<PartOf>, Merge), Failure> {
-    let (how, nothing) = match id {
-        CommandId::DbSize => (Merge::Sum, &b":0\r\n"[..]),
-        CommandId::Scan => (Merge::Pages(seed), &b"*2\r\n$1\r\n0\r\n*0\r\n"[..]),
-        CommandId::Keys | CommandId::Cluster => (Merge::Concatenate, &b"*0\r\n"[..]),
-        CommandId::RandomKey => (Merge::Any, &b"$-1\r\n"[..]),
+    let (how, about) = match id {
+        CommandId::DbSize => (Merge::Sum, About::Slots(b":0\r\n")),
+        CommandId::Scan => (Merge::Pages(seed), About::Slots(b"*2\r\n$1\r\n0\r\n*0\r\n")),
+        CommandId::Keys => (Merge::Concatenate, About::Slots(b"*0\r\n")),
+        CommandId::Cluster => (Merge::Concatenate, About::Itself),
+        CommandId::RandomKey => (Merge::Any, About::Slots(b"$-1\r\n")),
         CommandId::FlushDb | CommandId::FlushAll => {
-            (Merge::Written(Merge::AllOk.into()), &b"+OK\r\n"[..])
+            (Merge::Written(Merge::AllOk.into()), About::Slots(b"+OK\r\n"))
         }
-        CommandId::HotKeys if args.is(1, "get") => (Merge::Concatenate, &b"$-1\r\n"[..]),
+        CommandId::HotKeys if args.is(1, "get") => (Merge::Concatenate, About::Slots(b"$-1\r\n")),
         CommandId::HotKeys if args.is(1, "stop") || args.is(1, "help") => {
-            (Merge::Any, &b"$-1\r\n"[..])
+            (Merge::Any, About::Slots(b"$-1\r\n"))
         }
-        CommandId::HotKeys => (Merge::AllOk, &b"+OK\r\n"[..]),
+        CommandId::HotKeys => (Merge::AllOk, About::Slots(b"+OK\r\n")),
         by_keys => return split_by_keys(by_keys, args, seed),
     };
     let bytes = whole(args);
-    Ok((
-        members.iter().map(|&member| (Route::Member(member, nothing), bytes.clone())).collect(),
-        how,
-    ))
+    Ok((members.iter().map(|&member| (Route::Member(member, about), bytes.clone())).collect(), how))
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "all others are on keys of one slot")]

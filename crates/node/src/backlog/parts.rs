@@ -49,8 +49,27 @@ const WINDOW: usize = 1024;
 pub(crate) enum Route {
     /// The primary of a slot.
     Slot(Slot),
-    /// A member, for the slots it is primary of; one that is primary of none answers this.
-    Member(Member, &'static [u8]),
+    /// A member, if it has something to say.
+    Member(Member, About),
+}
+
+/// What a member is asked about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum About {
+    /// The slots that it is primary of; this is the answer of one that is primary of none.
+    Slots(&'static [u8]),
+    /// Itself, in an array: one that has copies alone has a load, and may have begun operations.
+    Itself,
+}
+
+impl About {
+    /// The answer of `member`, if it need not be asked for it.
+    fn known_answer(self, member: Member, view: &View) -> Option<&'static [u8]> {
+        match self {
+            Self::Slots(nothing) => (!is_primary(view, member)).then_some(nothing),
+            Self::Itself => view.map.is_empty_handed(member).then_some(b"*0\r\n"),
+        }
+    }
 }
 
 /// A request, or a part of one.
@@ -85,6 +104,11 @@ impl Part {
     pub(crate) fn new(frame: Vec<u8>, to: Route, is_write: bool) -> Self {
         let state = State::Unsent(MapIdx(0), Instant(0));
         Self { frame, to, is_write, may_be_done: false, state }
+    }
+
+    /// Whether it was never sent.
+    fn is_new(&self) -> bool {
+        matches!(self.state, State::Unsent(MapIdx(0), Instant(0)))
     }
 
     /// Whether it is answered, or will not be.
@@ -159,12 +183,13 @@ impl Part {
         let State::Unsent(idx, after) = self.state else { return };
         let (to, map) = match self.to {
             Route::Slot(slot) => (view.map.slot(slot).primary, MapIdx(0)),
-            // One that has copies alone has a load, and may have begun operations.
-            Route::Member(member, nothing) if view.map.is_empty_handed(member) => {
-                self.state = State::Answered(nothing.to_vec());
-                return;
+            Route::Member(member, about) => {
+                if let Some(answer) = about.known_answer(member, view) {
+                    self.state = State::Answered(answer.to_vec());
+                    return;
+                }
+                (Some(member), view.map.idx)
             }
-            Route::Member(member, _) => (Some(member), view.map.idx),
         };
         if is_late {
             self.state = State::Failed(Fault::NotServed);
@@ -411,6 +436,8 @@ impl Parts {
             }
             (Outcome::Later, _) => part.state = State::PutOff(at.after(RETRY_EVERY)),
             (Outcome::Elsewhere(idx), Route::Slot(_)) => part.send_again(idx),
+            // It is behind. Were the others asked again by the same map, their first answers would pass for the second.
+            (Outcome::Elsewhere(idx), Route::Member(..)) if idx <= by => part.send_again(idx),
             // Which slots are whose has changed: all members are asked again, by one map.
             (Outcome::Elsewhere(idx), Route::Member(..)) => {
                 part.send_again(idx);
@@ -423,7 +450,8 @@ impl Parts {
     /// Has all members asked for their slots, once a map of at least `idx` is known.
     fn ask_members_again(&mut self, idx: MapIdx) {
         let of_members = |part: &&mut Part| {
-            matches!(part.to, Route::Member(..)) && !matches!(part.state, State::Failed(_))
+            let is_repeated = !part.is_new() && !matches!(part.state, State::Failed(_));
+            matches!(part.to, Route::Member(..)) && is_repeated
         };
         let from = self.command_start();
         self.parts[from..].iter_mut().filter(of_members).for_each(|part| part.repeat(idx));
@@ -453,10 +481,10 @@ impl Parts {
             let number = self.parts.len();
             let of_members = |part: &&Part| matches!(part.to, Route::Member(..));
             let like = self.parts.iter().find(of_members).filter(|_| number < self.tickets);
-            let Some(Part { frame, to: Route::Member(_, nothing), is_write, .. }) = like else {
+            let Some(Part { frame, to: Route::Member(_, about), is_write, .. }) = like else {
                 return self.give_up();
             };
-            let mut part = Part::new(frame.clone(), Route::Member(member, nothing), *is_write);
+            let mut part = Part::new(frame.clone(), Route::Member(member, *about), *is_write);
             let first = self.parts.first().and_then(|part| ticket_of(&part.frame));
             if let (Some(first), Ok(number)) = (first, u32::try_from(number)) {
                 set_ticket(&mut part.frame, ticket_after(first, number));
@@ -498,8 +526,7 @@ impl Parts {
         view: &View,
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
-        let is_new = |part: &Part| matches!(part.state, State::Unsent(MapIdx(0), Instant(0)));
-        if std::mem::take(&mut self.has_moved) && self.window().any(is_new) {
+        if std::mem::take(&mut self.has_moved) && self.window().any(Part::is_new) {
             // Parts that have waited for others have all the time that those had.
             *since = now;
         }

@@ -236,7 +236,11 @@ fn parts(of: &[Route], merge: Merge) -> Waits {
 fn what_was_done_is_not_done_again_when_members_are_asked_anew() {
     let mut world = World::new();
     let each = Merge::Each(vec![(Merge::One, 1), (Merge::Sum, 1)]);
-    world.push(0, parts(&[Route::Slot(Slot::MIN), Route::Member(FOUNDER, b":0\r\n")], each), "");
+    world.push(
+        0,
+        parts(&[Route::Slot(Slot::MIN), Route::Member(FOUNDER, About::Slots(b":0\r\n"))], each),
+        "",
+    );
     world.look();
     assert!(world.backlog.answer(0, MapIdx(0), Outcome::Done(b":1\r\n")));
     world.look();
@@ -282,7 +286,7 @@ fn a_command_that_was_done_in_part_is_in_doubt() {
 #[test]
 fn who_joins_while_all_members_are_asked_is_asked_too() {
     let mut world = World::new();
-    world.push(0, parts(&[Route::Member(FOUNDER, b":0\r\n")], Merge::Sum), "");
+    world.push(0, parts(&[Route::Member(FOUNDER, About::Slots(b":0\r\n"))], Merge::Sum), "");
     world.look();
     // Another member has come, and taken slots over.
     let register = Command::Register {
@@ -336,7 +340,7 @@ fn a_flush_that_a_member_may_have_done_is_in_doubt_when_it_is_not_asked_again() 
     ];
     for (answers, told) in cases {
         let mut world = World::new();
-        let members = [Route::Member(FOUNDER, b"+OK\r\n"); 2];
+        let members = [Route::Member(FOUNDER, About::Slots(b"+OK\r\n")); 2];
         world.push(0, parts(&members, Merge::Written(Merge::AllOk.into())), "");
         world.look();
         for &(number, outcome) in answers {
@@ -353,7 +357,7 @@ fn a_flush_that_a_member_may_have_done_is_in_doubt_when_it_is_not_asked_again() 
 #[test]
 fn a_flush_in_a_transaction_is_not_repeated_after_a_later_write() {
     let mut world = World::new();
-    let (all, one) = (Route::Member(FOUNDER, b"+OK\r\n"), Route::Slot(Slot::MIN));
+    let (all, one) = (Route::Member(FOUNDER, About::Slots(b"+OK\r\n")), Route::Slot(Slot::MIN));
     let mut waits = parts(&[all, one, all], Merge::Each(vec![(Merge::One, 1); 3]));
     waits.others_mut().expect("parts").set_kinds(&[Kind::Write, Kind::Write, Kind::Read]);
     world.push(0, waits, "");
@@ -384,23 +388,57 @@ fn no_write_of_a_transaction_overtakes_one_that_is_sent_again() {
 }
 
 #[test]
-fn a_member_that_is_primary_of_nothing_is_asked_unless_it_holds_nothing() {
+fn a_member_that_is_behind_is_asked_again_alone() {
+    let mut world = World::new();
+    Arc::make_mut(&mut world.view.map).idx = MapIdx(2);
+    let members = [Route::Member(FOUNDER, About::Slots(b"+OK\r\n")); 2];
+    world.push(0, parts(&members, Merge::Written(Merge::AllOk.into())), "");
+    world.look();
+    assert!(world.backlog.answer(1, MapIdx(2), Outcome::Elsewhere(MapIdx(1))));
+    world.now = world.now.after(RETRY_EVERY);
+    world.look();
+    assert_eq!(world.sent, 3, "a second flush at the other could come after the reply");
+    for number in [0, 1] {
+        assert!(world.backlog.answer(number, MapIdx(2), Outcome::Done(b"+OK\r\n")));
+    }
+    world.leaves("+OK\r\n");
+}
+
+#[test]
+fn a_command_that_has_waited_for_its_transaction_is_tried_though_the_map_has_changed() {
+    let mut world = World::new();
+    let of = [Route::Slot(Slot::MIN), Route::Member(FOUNDER, About::Slots(b":0\r\n"))];
+    world.push(0, parts(&of, Merge::Each(vec![(Merge::One, 1); 2])), "");
+    world.look();
+    Arc::make_mut(&mut world.view.map).idx = MapIdx(2);
+    world.look();
+    world.now = world.now.after(HOLD);
+    assert!(world.backlog.answer(0, MapIdx(0), Outcome::Done(b"+OK\r\n")));
+    world.look();
+    assert!(world.backlog.answer(1, MapIdx(2), Outcome::Done(b":1\r\n")));
+    world.leaves("*2\r\n+OK\r\n:1\r\n");
+}
+
+#[test]
+fn a_member_that_has_copies_alone_is_asked_about_itself_and_not_about_slots() {
     let mut world = World::new();
     let map = Arc::make_mut(&mut world.view.map);
     let (name, announced) =
         (NodeName::new("b").expect("a name"), Box::new(Announcement::of(2, 2, "b:1")));
     map.apply(MapIdx(2), 1, &[Command::Register { name, after: Incarnation(0), announced }]);
     let other = map.members().last().expect("it is registered");
-    let ask = |world: &mut World, number| {
-        world.push(number, parts(&[Route::Member(other, b":0\r\n")], Merge::Sum), "");
+    let ask = |world: &mut World, number, about| {
+        world.push(number, parts(&[Route::Member(other, about)], Merge::Concatenate), "");
         world.backlog.look(world.now, &world.view, |_, _| world.sent += 1);
+        world.leaves(if world.sent == 0 { "*0\r\n" } else { "" });
         world.sent
     };
-    assert_eq!(ask(&mut world, 0), 0);
+    assert_eq!(ask(&mut world, 0, About::Itself), 0, "it holds nothing");
     let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(2) };
     let fill = Command::SetFilling { batch, members: vec![other], term: 1 };
     Arc::make_mut(&mut world.view.map).apply(MapIdx(3), 1, &[fill]);
-    assert_eq!(ask(&mut world, 9), 1);
+    assert_eq!(ask(&mut world, 9, About::Slots(b"*0\r\n")), 0);
+    assert_eq!(ask(&mut world, 18, About::Itself), 1);
 }
 
 /// A session with reads that are with another member.

@@ -183,7 +183,7 @@ mod tests {
         let value = vec![0; 1 << 20];
         let (ticket, map, outcome) = (ticket(0, 0, 0), MapIdx(0), Outcome::Done(&value));
         let answer = Frame::Answer { ticket, map, outcome }.to_bytes();
-        let (len, mut piece) = (answer.len(), vec![0; 1 << 20]);
+        let (len, mut piece) = (value.len(), vec![0; 1 << 20]);
         assert!(outlet.send_answer(answer).is_ok());
         while outlet.unsent_len() > 0 {
             assert_eq!([Length::Medium, Length::Large].map(|it| outlet.answers_len(it)), [0, len]);

@@ -120,7 +120,7 @@ impl Here<'_> {
                     ClusterError::CutOff { peers }
                 }
             })?;
-        } else if settings.join.is_empty() {
+        } else if found.is_none() {
             found = join::find(&peers, at, Instant(0)).ok();
         }
         Ok(Way { found, doorkeeper: Some(doorkeeper), is_called: false })
