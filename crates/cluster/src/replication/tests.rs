@@ -77,6 +77,24 @@ fn wishes_that_come_late_or_twice_take_no_last_copy_away() {
     (0..30).for_each(lag);
 }
 
+fn resets(seed: u64) {
+    let mut world = World::new(seed, Profile::Resets);
+    world.run(10_000);
+    world.heal(10_000);
+}
+
+fn refusals(seed: u64) {
+    let mut world = World::new(seed, Profile::Refusals);
+    world.run(10_000);
+    world.heal(10_000);
+}
+
+#[test]
+fn nothing_is_lost_unseen_when_links_fail_again_and_again() {
+    (0..8).for_each(resets);
+    (0..8).for_each(refusals);
+}
+
 fn reorder(seed: u64) {
     let mut world = World::new(seed, Profile::Reorder);
     world.run(10_000);
@@ -97,6 +115,15 @@ fn each_rule_is_missed_when_wishes_are_late() {
     fails_within(1000, Rule::ByAlive, lag);
 }
 
+#[cfg(ringhold_mutants)]
+#[test]
+fn each_rule_is_missed_when_links_fail() {
+    use crate::mutants::{Rule, fails_within};
+
+    fails_within(1000, Rule::TransferHole, resets);
+    fails_within(1000, Rule::LeaseIdx, refusals);
+}
+
 /// Each of them is missed by one of many runs; [`histories`] has the others, and these as well.
 #[cfg(ringhold_mutants)]
 #[test]
@@ -113,7 +140,6 @@ fn each_rule_is_missed_in_a_storm() {
         Rule::LongestLog,
         Rule::Sealing,
         Rule::TransferTail,
-        Rule::TransferHole,
         Rule::SessionIds,
         Rule::Stints,
         Rule::NewIncarnation,
@@ -127,13 +153,7 @@ fn each_rule_is_missed_in_a_storm() {
 fn each_rule_is_missed_in_an_outage() {
     use crate::mutants::{Rule, fails_within};
 
-    for rule in [
-        Rule::MetaLease,
-        Rule::LeaseIdx,
-        Rule::EvictionPhase,
-        Rule::RegisterAfter,
-        Rule::TermOnDeath,
-    ] {
+    for rule in [Rule::MetaLease, Rule::EvictionPhase, Rule::RegisterAfter, Rule::TermOnDeath] {
         fails_within(1000, rule, outage);
     }
 }

@@ -16,9 +16,41 @@ pub(super) enum Profile {
     Lag,
     /// A storm in which the messages about a slot overtake each other, as if each had a stream of its own.
     Reorder,
+    /// Connections are reset again and again while slots move, and few clients write over what is missing.
+    Resets,
+    /// Nodes that live are taken for dead, also while they get no maps; few writes tell them that they were deposed.
+    Refusals,
+}
+
+/// What may happen to a node, or between two.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Fault {
+    Kill,
+    Pause,
+    Cut,
+    Reset,
+    /// It does not reach who keeps the map.
+    Unheard,
+    /// A connection to it is refused, and nothing else is wrong.
+    Refusal,
+    /// All faults end.
+    End,
 }
 
 impl Profile {
+    /// Each is as likely as the others.
+    pub(super) fn faults(self) -> &'static [Fault] {
+        use Fault::{Cut, End, Kill, Pause, Refusal, Reset, Unheard};
+        match self {
+            Self::Resets => &[Reset],
+            Self::Refusals => &[Refusal, Refusal, Unheard, End],
+            Self::Outage => &[Kill, Kill, Pause, Cut, Reset, Unheard, End],
+            Self::OneFault | Self::Chaos | Self::Storm | Self::Lag | Self::Reorder => {
+                &[Kill, Kill, Pause, Cut, Reset, End]
+            }
+        }
+    }
+
     pub(super) fn may_overlap(self) -> bool {
         !matches!(self, Self::OneFault | Self::Lag)
     }
@@ -51,6 +83,10 @@ pub(super) struct Weather {
     pub(super) rest_ms: u64,
     /// A primary evicts something; 0: never.
     pub(super) evictions: u64,
+    /// How many clients there are.
+    pub(super) clients: usize,
+    /// A client writes.
+    pub(super) writes: u64,
 }
 
 impl Weather {
@@ -67,6 +103,8 @@ impl Weather {
         faults: (200, 600),
         rest_ms: 2_000,
         evictions: 0,
+        clients: 12,
+        writes: 2,
     };
 
     /// That of one seed.
@@ -83,6 +121,19 @@ impl Weather {
                     ..Self::CALM
                 };
             }
+            Profile::Resets => {
+                return Self {
+                    late: (any([2, 3, 5, 10]), any([5, 10, 20, 40])),
+                    moves: 2,
+                    hand_over: 2,
+                    reconnect_ms: any([20, 50, 100, 200]),
+                    transfer_len: 16,
+                    faults: (5, any([10, 20, 50, 100])),
+                    clients: 3,
+                    ..Self::CALM
+                };
+            }
+            Profile::Refusals => return Self { writes: any([20, 50, 100, 200]), ..Self::CALM },
             Profile::Storm | Profile::Reorder | Profile::Outage => {}
         }
         Self {
@@ -102,6 +153,7 @@ impl Weather {
                 (0, 0)
             },
             evictions: if profile == Profile::Outage { any([2, 10, 50, 200]) } else { 0 },
+            ..Self::CALM
         }
     }
 }

@@ -143,7 +143,7 @@ impl World {
             dead: BTreeSet::new(),
             answers: BTreeMap::new(),
             executed: BTreeMap::new(),
-            clients: vec![None; 12],
+            clients: vec![None; weather.clients],
             tickets: 0,
             heard_at: BTreeMap::new(),
             unheard: BTreeSet::new(),
@@ -608,7 +608,8 @@ impl World {
         let Some(to) = known.or_else(|| guess.copied()) else {
             return self.at(10 * MS, What::Client(client));
         };
-        let (key, is_read) = (self.prng.below(KEYS), self.prng.chance(1, 2));
+        let key = self.prng.below(KEYS);
+        let is_read = self.prng.chance(self.weather.writes - 1, self.weather.writes);
         let retry = MS + self.prng.below(20 * MS);
         let is_up = self.nodes.get(&to).is_some_and(|node| !node.is_paused);
         if !is_up {

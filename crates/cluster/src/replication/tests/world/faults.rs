@@ -3,6 +3,7 @@
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::prng::Prng;
 
+use super::super::weather::Fault;
 use super::{MS, Profile, What, World, announced, slots};
 use crate::command::Command;
 
@@ -119,14 +120,14 @@ impl World {
             members[usize::try_from(prng.below(members.len() as u64)).expect("few")]
         };
         let (a, b) = (any(&mut self.prng), any(&mut self.prng));
-        let has_outages = self.profile == Profile::Outage;
-        match self.prng.below(if has_outages { 7 } else { 6 }) {
-            0 | 1 => self.kill(a),
-            5 if has_outages => drop(self.unheard.insert(a.node)),
-            2 => {
+        let of = self.profile.faults();
+        match of[self.place(of.len() as u64)] {
+            Fault::Kill => self.kill(a),
+            Fault::Unheard => drop(self.unheard.insert(a.node)),
+            Fault::Pause => {
                 self.nodes.get_mut(&a).expect("it is there").is_paused = true;
             }
-            3 if a != b => {
+            Fault::Cut if a != b => {
                 self.cut.insert((a.node, b.node));
                 if self.prng.chance(1, 2) {
                     self.cut.insert((b.node, a.node));
@@ -136,11 +137,12 @@ impl World {
                     self.nodes.get_mut(&b).expect("it is there").heartbeats.refused(a);
                 }
             }
-            4 if a != b => {
+            Fault::Reset if a != b => {
                 self.reset(a, b);
                 self.reset(b, a);
             }
-            _ => self.end_faults(),
+            Fault::Refusal => self.nodes.get_mut(&b).expect("it is there").heartbeats.refused(a),
+            Fault::Cut | Fault::Reset | Fault::End => self.end_faults(),
         }
     }
 }
