@@ -10,6 +10,9 @@ use ringhold_types::id::Member;
 
 use crate::map::{Config, Map};
 
+/// Neighbours on each side. Nodes of one zone share no slot; up to nine members all are witnesses of one another none the less.
+const NEIGHBOURS: usize = 4;
+
 /// The members that `member` exchanges heartbeats with; none when it is not alive. Looks at each
 /// configuration once, and at no more when all members are peers.
 #[must_use]
@@ -17,9 +20,10 @@ pub fn peers(map: &Map, member: Member) -> BTreeSet<Member> {
     let members: Vec<Member> = map.members().collect();
     let mut are_peers = vec![false; members.len()];
     let Ok(own) = members.binary_search(&member) else { return BTreeSet::new() };
-    are_peers[(own + 1) % members.len()] = true;
-    are_peers[(own + members.len() - 1) % members.len()] = true;
-    are_peers[own] = true;
+    for distance in 0..members.len().min(NEIGHBOURS + 1) {
+        are_peers[(own + distance) % members.len()] = true;
+        are_peers[(own + members.len() - distance) % members.len()] = true;
+    }
     for (config, _) in map.configs() {
         if are_peers.iter().all(|is_peer| *is_peer) {
             break;

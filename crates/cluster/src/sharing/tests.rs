@@ -6,14 +6,14 @@ use ringhold_types::id::{Incarnation, MapIdx, Member};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 
-use super::peers;
+use super::{NEIGHBOURS, peers};
 use crate::command::{Batch, Command};
 use crate::map::{ClusterId, Config, Founding, Map, Settings};
 use crate::node::{Announcement, NodeName};
 
 const TERM: u64 = 3;
 
-/// Maps of six nodes as random commands follow one another; `each` is shown some of them.
+/// Maps of fourteen nodes as random commands follow one another; `each` is shown some of them.
 fn random_maps(seed: u64, mut each: impl FnMut(&Map)) {
     let mut prng = Prng::new(seed);
     let settings = Settings::STANDARD;
@@ -22,8 +22,8 @@ fn random_maps(seed: u64, mut each: impl FnMut(&Map)) {
     let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
     let mut map = Map::founded(founding, name(1), announced(1));
     for step in 0..400 {
-        let node = 1 + prng.below(6);
-        let commands = if step < 6 || prng.chance(1, 20) {
+        let node = 1 + prng.below(14);
+        let commands = if step < 40 || prng.chance(1, 20) {
             let after = map.named(&name(node)).map_or(Incarnation(0), |(_, it)| it.incarnation);
             let announced = Box::new(announced(1000 + step));
             vec![Command::Register { name: name(node), after, announced }]
@@ -68,8 +68,9 @@ fn naive(map: &Map, member: Member) -> BTreeSet<Member> {
     let members: Vec<Member> = map.members().collect();
     let mut peers = BTreeSet::new();
     if let Some(at) = members.iter().position(|other| *other == member) {
-        peers.insert(members[(at + 1) % members.len()]);
-        peers.insert(members[(at + members.len() - 1) % members.len()]);
+        let apart = |other: usize| at.abs_diff(other).min(members.len() - at.abs_diff(other));
+        peers
+            .extend((0..members.len()).filter(|&it| apart(it) <= NEIGHBOURS).map(|it| members[it]));
     }
     for slot in Slot::all() {
         let config = map.slot(slot);
@@ -93,6 +94,6 @@ fn peers_are_those_of_every_slot() {
                 assert_eq!(peers(map, member), naive(map, member), "{member} of seed {seed}");
             }
         });
-        assert!(known.len() > 6, "some registered anew");
+        assert!(known.len() > 14, "some registered anew");
     }
 }

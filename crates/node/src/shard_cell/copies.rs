@@ -46,6 +46,8 @@ const TAILS_PART: u64 = 16;
 const TAILS_LEN_MAX: usize = 4 << 20;
 /// A slot's clock that is ahead of the node's loses one part in so many of the time that passes: it never goes back.
 const SLEW_PART: u64 = 100;
+/// The clocks of two nodes drift apart by at most one part in so many: the rate of each is off by 4 %, and 3 % are slewing.
+const DRIFT_PART: u64 = 8;
 /// Between two looks at which clocks are ahead, in microseconds.
 const CLEAR_EVERY_US: u64 = 1_000_000;
 
@@ -83,6 +85,8 @@ pub(super) struct Copied {
 struct Clocks {
     /// How far the clock of a slot's other primary is ahead; index: slot number / shards.
     seen: Box<[Ahead]>,
+    /// None of them is further ahead.
+    furthest_seen: Ahead,
     shards_log2: u32,
     /// The slots of this primary whose clocks are ahead of the node's, or were a moment ago.
     ahead: BTreeMap<Slot, Ahead>,
@@ -119,13 +123,16 @@ impl Clocks {
     /// Another primary of `slot` has told `clock_us` when the node's clock says `micros`.
     fn observe(&mut self, slot: Slot, clock_us: u64, micros: u64) {
         let by = clock_us.saturating_sub(micros);
-        if by == 0 {
+        let furthest = self.furthest_seen.left(micros);
+        if by == 0 && furthest == 0 {
             return;
         }
         let seen = &mut self.seen[slot.index() >> self.shards_log2];
-        // One that was long on its way says less than what is known.
-        if by > seen.left(micros) {
-            *seen = Ahead { by, at: micros };
+        // One that was long on its way says less than what is known; but this node's clock may have caught up since.
+        let known = seen.by.saturating_sub(micros.saturating_sub(seen.at).div_ceil(DRIFT_PART));
+        *seen = Ahead { by: by.max(known), at: micros };
+        if by > furthest {
+            self.furthest_seen = *seen;
         }
     }
 
@@ -318,6 +325,7 @@ impl ShardCell {
             step: None,
             clocks: Clocks {
                 furthest: Ahead::default(),
+                furthest_seen: Ahead::default(),
                 seen: vec![Ahead::default(); self.log.versions.len()].into_boxed_slice(),
                 shards_log2: self.log.shards_log2,
                 ahead: BTreeMap::new(),

@@ -329,6 +329,20 @@ fn the_clock_of_a_slot_goes_on_with_another_primary() {
 }
 
 #[test]
+fn a_backup_whose_clock_has_caught_up_does_not_put_its_slots_ahead() {
+    let (mut to, _) = shard();
+    let slot = Slot::of_key(b"a");
+    let ms = |ms| later(Duration::from_millis(ms));
+    // It is 100 ms behind, and gains a twentieth.
+    for own in (0..=2000).step_by(100) {
+        let clock_us = ms(100 + own - own / 20).unix_micros;
+        to.with_copies(ms(own), |_, store, _| store.observe(slot, Stamp { clock_us, version: 0 }));
+    }
+    to.with_copies(ms(2000), |_, store, _| store.set_kept(slot, Kept::Primary));
+    assert_eq!(to.clock(slot, ms(2000)), ms(2000).unix(), "entries would die of the hand-over");
+}
+
+#[test]
 fn what_another_primary_changed_is_changed_for_who_watches_it() {
     let (mut to, types) = shard();
     let slot = Slot::of_key(b"{s}");
