@@ -93,6 +93,10 @@ fn peers_are_those_of_every_slot() {
             for &member in &known {
                 assert_eq!(peers(map, member), naive(map, member), "{member} of seed {seed}");
             }
+            let others = map.members().count().saturating_sub(1);
+            for member in map.members() {
+                assert!(peers(map, member).len() >= others.min(8), "{member} has witnesses");
+            }
         });
         assert!(known.len() > 14, "some registered anew");
     }

@@ -184,7 +184,9 @@ impl Part {
         let (to, map) = match self.to {
             Route::Slot(slot) => (view.map.slot(slot).primary, MapIdx(0)),
             Route::Member(member, about) => {
-                if let Some(answer) = about.known_answer(member, view) {
+                // By a map between two that members are asked by, each may have nothing in its turn.
+                let known = about.known_answer(member, view).filter(|_| idx <= view.map.idx);
+                if let Some(answer) = known {
                     self.state = State::Answered(answer.to_vec());
                     return;
                 }

@@ -5,7 +5,7 @@ use ringhold_cluster::map::{ClusterId, FOUNDER, Founding, Map, Settings};
 use ringhold_cluster::node::{Announcement, NodeName};
 use ringhold_cluster::slots::SlotSet;
 use ringhold_cluster::view::Leases;
-use ringhold_types::id::Incarnation;
+use ringhold_types::id::{Incarnation, NodeId};
 use ringhold_types::slot::SLOTS;
 use std::sync::Arc;
 
@@ -439,6 +439,34 @@ fn a_member_that_has_copies_alone_is_asked_about_itself_and_not_about_slots() {
     Arc::make_mut(&mut world.view.map).apply(MapIdx(3), 1, &[fill]);
     assert_eq!(ask(&mut world, 9, About::Slots(b"*0\r\n")), 0);
     assert_eq!(ask(&mut world, 18, About::Itself), 1);
+}
+
+#[test]
+fn nobody_is_taken_to_have_no_slots_by_a_map_that_is_known_to_be_old() {
+    let mut world = World::new();
+    let without_slots = Member { node: NodeId(2), ..FOUNDER };
+    let members = [FOUNDER, without_slots].map(|it| Route::Member(it, About::Slots(b":0\r\n")));
+    world.push(0, parts(&members, Merge::Sum), "");
+    world.look();
+    assert!(world.backlog.answer(0, MapIdx(1), Outcome::Elsewhere(MapIdx(3))));
+    world.look();
+    // The first has no slots by the next map; the second may have them by now.
+    let map = Arc::make_mut(&mut world.view.map);
+    let (name, announced) =
+        (NodeName::new("b").expect("a name"), Box::new(Announcement::of(2, 2, "b:1")));
+    let commands = [
+        Command::Register { name, after: Incarnation(0), announced },
+        Command::DeclareDead { member: FOUNDER, term: None },
+        Command::Reset {
+            batch: Batch { slots: SlotSet::all(), as_of: MapIdx(2) },
+            to: without_slots,
+            term: 1,
+        },
+    ];
+    map.apply(MapIdx(2), 1, &commands);
+    assert_eq!(map.slot(Slot::MIN).primary, Some(without_slots));
+    world.look();
+    world.leaves("");
 }
 
 /// A session with reads that are with another member.

@@ -329,6 +329,19 @@ fn the_clock_of_a_slot_goes_on_with_another_primary() {
 }
 
 #[test]
+fn a_stamp_that_was_long_on_its_way_does_not_set_a_slot_back() {
+    let (mut to, _) = shard();
+    let (slot, told) = (Slot::of_key(b"a"), later(Duration::from_millis(100)));
+    to.with_copies(START, |_, store, _| {
+        for clock_us in [told.unix_micros, START.unix_micros] {
+            store.observe(slot, Stamp { clock_us, version: 0 });
+        }
+        store.set_kept(slot, Kept::Primary);
+    });
+    assert_eq!(to.clock(slot, START), told.unix());
+}
+
+#[test]
 fn a_backup_whose_clock_has_caught_up_does_not_put_its_slots_ahead() {
     let (mut to, _) = shard();
     let slot = Slot::of_key(b"a");
