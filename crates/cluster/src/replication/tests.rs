@@ -47,16 +47,20 @@ fn a_seed_gives_one_run() {
     assert_ne!(digest(7), digest(8));
 }
 
-fn storm(seed: u64) {
-    let mut world = World::new(seed, Profile::Storm);
+/// A world that has had ten seconds of faults, has healed, and is checked.
+fn healed(seed: u64, profile: Profile) -> World {
+    let mut world = World::new(seed, profile);
     world.run(10_000);
     world.heal(10_000);
+    world
+}
+
+fn storm(seed: u64) {
+    healed(seed, Profile::Storm);
 }
 
 fn outage(seed: u64) {
-    let mut world = World::new(seed, Profile::Outage);
-    world.run(10_000);
-    world.heal(10_000);
+    healed(seed, Profile::Outage);
 }
 
 #[test]
@@ -66,9 +70,7 @@ fn nothing_is_lost_unseen_when_what_is_rare_is_common() {
 }
 
 fn lag(seed: u64) {
-    let mut world = World::new(seed, Profile::Lag);
-    world.run(10_000);
-    world.heal(10_000);
+    let world = healed(seed, Profile::Lag);
     assert_eq!(world.resets(), 0, "seed {seed}: a slot came back empty");
 }
 
@@ -78,15 +80,11 @@ fn wishes_that_come_late_or_twice_take_no_last_copy_away() {
 }
 
 fn resets(seed: u64) {
-    let mut world = World::new(seed, Profile::Resets);
-    world.run(10_000);
-    world.heal(10_000);
+    healed(seed, Profile::Resets);
 }
 
 fn refusals(seed: u64) {
-    let mut world = World::new(seed, Profile::Refusals);
-    world.run(10_000);
-    world.heal(10_000);
+    healed(seed, Profile::Refusals);
 }
 
 #[test]
@@ -96,9 +94,7 @@ fn nothing_is_lost_unseen_when_links_fail_again_and_again() {
 }
 
 fn reorder(seed: u64) {
-    let mut world = World::new(seed, Profile::Reorder);
-    world.run(10_000);
-    world.heal(10_000);
+    healed(seed, Profile::Reorder);
 }
 
 /// The build with mutants gives it as many seeds as a mutant has.

@@ -56,15 +56,17 @@ fn no_way_around_is_taken_because_nodes_are_slow() {
     let slow = [FaultKind::Pause, FaultKind::PauseWithinStep, FaultKind::LateTicks];
     let kinds = FaultKind::ALL.into_iter().filter(|kind| !slow.contains(kind));
     let without = KindSet::of(&kinds.collect::<Vec<_>>());
-    let mut faults = 0;
-    for seed in 0..10 {
-        let (duration_ms, mode) = (Some(12_000), Some(Mode::Chaos));
-        let overrides = Overrides { without, duration_ms, mode, ..Overrides::default() };
+    let (duration_ms, mode) = (Some(12_000), Some(Mode::Chaos));
+    let overrides = Overrides { without, duration_ms, mode, ..Overrides::default() };
+    let reports = (0..).map(|seed| {
         let report = run(&crate::cluster::ENTRIES[0], seed, &overrides, false);
         assert!(report.anomaly.is_none(), "seed {seed}: {:?}", report.anomaly);
-        // Some seeds have a slow link whatever their mix.
-        let is_link_slow = report.coverage.of("own.distant") > 0;
-        assert!(is_link_slow || report.coverage.of("detour.taken") == 0, "seed {seed}");
+        (seed, report)
+    });
+    let mut faults = 0;
+    // Some seeds have a slow link whatever their mix.
+    for (seed, report) in reports.filter(|(_, it)| it.coverage.of("own.distant") == 0).take(10) {
+        assert_eq!(report.coverage.of("detour.taken"), 0, "seed {seed}");
         faults += slow.iter().map(|kind| report.coverage.of(kind.event())).sum::<u64>();
     }
     assert!(faults > 100, "nodes were slow: {faults}");
