@@ -103,6 +103,7 @@ impl ContentTypes {
 
     /// A content type as another node sent it: what [`ContentTypes::text`] gave there.
     #[must_use]
+    #[inline]
     pub fn keep_text(&self, text: &[u8]) -> OwnContentType {
         if text.is_empty() {
             return OwnContentType::NONE;
@@ -123,6 +124,7 @@ impl ContentTypes {
     /// The type, and behind a line feed the encoding if there is one: what means the same on every node. Empty: none
     /// was given.
     #[must_use]
+    #[inline]
     pub fn text<'a>(&self, content_type: ContentType<'a>) -> Cow<'a, [u8]> {
         match content_type {
             ContentType::NONE => Cow::Borrowed(&[]),

@@ -153,6 +153,7 @@ impl Writer {
     }
 
     /// Takes an entry as it is.
+    #[inline]
     pub fn entry(
         &mut self,
         namespace: NamespaceId,
@@ -185,6 +186,7 @@ impl Writer {
         namespace.encode(&mut self.buffer.bytes);
     }
 
+    #[inline(always)]
     fn put(&mut self, namespace: NamespaceId, put: &Put<'_>, value: Chunks<'_>) {
         if let Chunks::One(value) = value
             && let (Ok(key_len), Ok(value_len)) =
@@ -412,7 +414,7 @@ fn plain<'a>(reader: &mut Reader<'a>) -> Result<Plain<'a>, Malformed> {
     })
 }
 
-#[inline]
+#[inline(always)]
 fn effect<'a>(reader: &mut Reader<'a>) -> Result<Effect<'a>, Malformed> {
     let tag = u8::decode(reader)?;
     if tag == PUT_PLAIN {

@@ -450,8 +450,7 @@ impl Space {
         now: UnixTime,
         keep: usize,
     ) -> bool {
-        let id = self.open[queue.idx()][usize::from(class)];
-        if id != 0 && self.segs[id as usize].len as usize + len <= common.geometry.seg_len {
+        if self.is_open_for(common, (queue, class), len) {
             return true;
         }
         let purse = if queue == Queue::Backup { Purse::Backup } else { Purse::Common };
@@ -476,6 +475,7 @@ impl Space {
     }
 
     /// Counts the next `len` bytes of an open segment as an item, already written or about to be.
+    #[inline]
     pub(crate) fn bump(&mut self, queue: Queue, class: u8, len: usize) -> Location {
         let id = self.open[queue.idx()][usize::from(class)];
         let seg = &mut self.segs[id as usize];

@@ -367,7 +367,7 @@ impl Draft<'_> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn flags(&self) -> u16 {
         let set = |on: bool, flag: u16| if on { flag } else { 0 };
         let (key_len, value_len, large) = match self.payload {
@@ -386,7 +386,7 @@ impl Draft<'_> {
     }
 
     /// The bytes it will take.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn len(&self) -> usize {
         let header = usize::from(HEADER_LENS[usize::from(self.flags() & SHAPE)]);
         let payload = match self.payload {
@@ -404,6 +404,7 @@ impl Draft<'_> {
     }
 
     /// Writes it to the start of `out`.
+    #[inline(always)]
     pub(crate) fn encode(&self, version: Version, out: &mut [u8]) {
         match self.payload {
             Payload::Inline { key, value } => {
@@ -450,7 +451,7 @@ impl Draft<'_> {
     }
 
     /// Writes what stands before the key; how many bytes that are.
-    #[inline]
+    #[inline(always)]
     fn encode_header(
         &self,
         version: Version,

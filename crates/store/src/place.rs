@@ -77,7 +77,20 @@ impl Space {
         self.open_room(common, (queue, class), len, now, RESERVE)
     }
 
+    /// Whether an item of `len` bytes fits the segment that is open.
+    #[inline]
+    pub(crate) fn is_open_for(
+        &self,
+        common: &Common,
+        (queue, class): (Queue, u8),
+        len: usize,
+    ) -> bool {
+        let id = self.open[queue.idx()][usize::from(class)];
+        id != 0 && self.segs[id as usize].len as usize + len <= common.geometry.seg_len
+    }
+
     /// Writes an item where room was made, and makes `old`'s word or a new one point to it.
+    #[inline(always)]
     #[expect(clippy::too_many_arguments, reason = "an inner step: its caller holds all of them")]
     pub(crate) fn store(
         &mut self,

@@ -34,8 +34,8 @@ pub use probe::{Probe, Search};
 
 /// The most segments that one call evacuates, beside three for every two that a large value fills which it brings.
 pub const EVACUATIONS_MAX: u64 = 4;
-/// Entries whose memory a scan fetches together.
-const SCAN_BATCH: usize = 16;
+/// So many entries of a scan are on their way from memory at a time.
+const SCAN_AHEAD: usize = 16;
 /// Under so many segments a shard has only three classes of time to live.
 const COARSE_SEGMENTS: u64 = 512;
 /// In so many last evacuations of a call for a small value everything that may go goes.
@@ -72,8 +72,12 @@ pub struct Stats {
 pub struct Tick {
     /// Entries removed or moved.
     pub handled: u64,
+    /// Those of them that had been cleared and could have waited: their memory is not needed yet.
+    pub unneeded: u64,
     /// Whether work is left, so that the next tick should come soon.
     pub more: bool,
+    /// Whether any of it cannot wait: the search for what has expired, or memory that is needed.
+    pub is_urgent: bool,
 }
 
 /// A grant that was refused, and by whom.
@@ -163,16 +167,12 @@ impl Shard {
         let space = self.space(ns)?;
         let (mut bytes, mut last) = (0, None);
         let mut words = space.tables[self.common.table_idx(slot)].iter(from_fragment);
-        let mut batch = [None; SCAN_BATCH];
+        let mut fetch = || words.next().inspect(|it| fetch_lines(space.item_hint(it.location())));
+        let mut ahead: [_; SCAN_AHEAD] = core::array::from_fn(|_| fetch());
         loop {
-            for row in &mut batch {
-                *row = words.next();
-                if let Some(word) = row {
-                    fetch_lines(space.item_hint(word.location()));
-                }
-            }
-            for word in batch {
-                let word = word?;
+            for row in &mut ahead {
+                let word = (*row)?;
+                *row = fetch();
                 if bytes >= max_bytes && last.is_some_and(|last| last != word.fragment()) {
                     return Some(word.fragment());
                 }
@@ -220,13 +220,17 @@ impl Shard {
         let is_over = self.is_over_limit() || self.spaces.iter().any(|space| self.is_over(space));
         let reclaimed = if is_over { EVACUATIONS_MAX / 2 } else { EVACUATIONS_MAX };
         let work = TickWork::new(&self.common, max_items, reclaimed);
-        let (mut walked, mut counted, mut more) = (0, 0, false);
+        let (mut walked, mut counted, mut tick) = (0, 0, Tick::default());
         for step in 0..count {
             let space = &mut self.spaces[(self.first_space + step) % count];
             let left = max_items.saturating_sub(walked + work.items(&self.common));
-            walked += space.walk_detached(&mut self.common, left);
-            more |= !space.detached.is_empty();
-            more |= space.sweep(&mut self.common, log, now, work, &mut counted);
+            let is_needed = space.is_nearly_full(&self.common);
+            let cleared = space.walk_detached(&mut self.common, left);
+            walked += cleared;
+            tick.unneeded += if is_needed { 0 } else { cleared };
+            tick.more |= !space.detached.is_empty();
+            tick.is_urgent |= is_needed && !space.detached.is_empty();
+            tick.is_urgent |= space.sweep(&mut self.common, log, now, work, &mut counted);
             // Until all that was cleared is counted, it is not known which segments are the emptiest.
             if space.detached.is_empty() {
                 space.compact(&mut self.common, log, now, work);
@@ -240,16 +244,20 @@ impl Shard {
             if !self.evict_somewhere(None, now, log, mode) {
                 break;
             }
-            more = true;
+            tick.is_urgent = true;
             while self.common.trim() {}
         }
         for step in 0..count {
             let idx = (self.first_space + step) % count;
             if self.is_over(&self.spaces[idx]) {
-                more |= !self.shed(idx, now, log);
+                tick.is_urgent |= !self.shed(idx, now, log);
             }
         }
-        Tick { handled: walked + work.items(&self.common), more }
+        Tick {
+            handled: walked + work.items(&self.common),
+            more: tick.more || tick.is_urgent,
+            ..tick
+        }
     }
 
     /// Whether more is used than entries of primary slots may use: the limit was lowered.

@@ -326,6 +326,14 @@ impl Space {
         (self.held - backups).saturating_add(bytes) <= quota
     }
 
+    /// Whether less than a fourth is left of the space's quota, or of the engine's memory.
+    pub(crate) fn is_nearly_full(&self, common: &Common) -> bool {
+        let fourth = |bytes: u64| bytes / 4;
+        let limit = common.budget.limit();
+        common.budget.used() > limit - fourth(limit)
+            || !self.is_within_quota(common, self.quota.map_or(0, fourth))
+    }
+
     /// The number of segments in use.
     pub(crate) fn used_segments(&self) -> u64 {
         self.seg_count.iter().sum()

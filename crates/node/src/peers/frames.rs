@@ -54,9 +54,9 @@ impl Frames {
             return self.push_frame(to, message, message.to_bytes());
         }
         let to = channel_of(to, message);
+        // Transfers fill theirs, and more: growing would copy it.
+        let len = if to.1 == Lane::Transfers { FULL_LEN + USUAL_LEN } else { USUAL_LEN };
         let at = self.open.iter().position(|(channel, _)| *channel == to).unwrap_or_else(|| {
-            // Transfers fill theirs, and more: growing would copy it.
-            let len = if to.1 == Lane::Transfers { FULL_LEN + USUAL_LEN } else { USUAL_LEN };
             self.open.push((to, Vec::with_capacity(len)));
             self.open.len() - 1
         });
@@ -64,7 +64,9 @@ impl Frames {
         let before = frame.len();
         message.encode(frame);
         if frame.len() > FULL_LEN && before > 0 {
-            let next = frame.split_off(before);
+            let mut next = Vec::with_capacity(len);
+            next.extend_from_slice(&frame[before..]);
+            frame.truncate(before);
             self.full.push((to, std::mem::replace(frame, next)));
         }
     }

@@ -613,7 +613,11 @@ impl Copies<'_, '_> {
                 own_type = self.content_types.keep_text(content_type);
                 let content_type = own_type.borrow();
                 let value = Value::Bytes(value);
-                Decision::Put(Put { value, kind, deadlines, client_flags, content_type })
+                let put = Put { value, kind, deadlines, client_flags, content_type };
+                if self.shard.add_copy((namespace, key, at), &put, clock, self.log).is_some() {
+                    return true;
+                }
+                Decision::Put(put)
             }
             Effect::Touch { deadlines, .. } => Decision::Touch(deadlines),
             Effect::Delete { .. }
@@ -703,7 +707,7 @@ impl SlotStore for Copies<'_, '_> {
         emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64> {
         let (first, from) = place_of(cursor.unwrap_or(0));
-        let mut namespaces: Vec<NamespaceId> =
+        let mut namespaces: SmallVec<[NamespaceId; 8]> =
             self.shard.namespaces().filter(|namespace| *namespace >= first).collect();
         namespaces.sort_unstable();
         let clock = UnixTime(self.clocks.of(slot, self.log.micros) / 1000);

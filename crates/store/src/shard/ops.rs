@@ -386,6 +386,41 @@ impl Shard {
         Some(version)
     }
 
+    /// Adds a small value to a backup slot, if its key is new and both the table and the open segment have room: what most entries
+    /// are that fill a copy. Nothing is allocated or moved. `None`: nothing was done, and [`Shard::update`] does it.
+    #[inline]
+    pub fn add_copy<L: Log>(
+        &mut self,
+        (ns, key, at): (NamespaceId, &[u8], KeyHash),
+        put: &Put<'_>,
+        now: UnixTime,
+        log: &mut L,
+    ) -> Option<Version> {
+        let Put { value: Value::Bytes(value), kind, deadlines, client_flags, content_type } = *put
+        else {
+            return None;
+        };
+        let payload = Payload::Inline { key, value };
+        let draft = Draft { payload, kind, deadlines, client_flags, content_type, credit: 0 };
+        let common = &mut self.common;
+        let space = self.spaces.iter_mut().find(|space| space.ns == ns)?;
+        let place = (Queue::Backup, class_in(common, now, deadlines));
+        let (len, table_idx) = (draft.len(), common.table_idx(at.slot));
+        let fits = common.role(at.slot) == Role::Backup
+            && key.len() <= KEY_LEN_MAX
+            && len <= common.geometry.large_len_min
+            && space.is_open_for(common, place, len)
+            && space.tables[table_idx].has_room(at.fragment());
+        if !fits || space.find(table_idx, at, key).is_some() {
+            return None;
+        }
+        common.begin_call();
+        common.growth = space.tables[table_idx].growth(at.fragment());
+        let version = log.append(ns, at.slot, change_of(key, ChangeValue::Bytes(value), &draft));
+        space.store(common, at, place, &draft, version, None);
+        Some(version)
+    }
+
     /// Writes over the entry that was found, if the new content has its shape and length: nothing is
     /// allocated, moved or looked up.
     #[inline]
@@ -547,6 +582,7 @@ fn class_in(common: &Common, now: UnixTime, deadlines: Deadlines) -> u8 {
     if deadlines.hard.is_none() { 0 } else { class_of(deadlines.hard, now, common.is_coarse) }
 }
 
+#[inline]
 fn change_of<'a>(key: &'a [u8], value: ChangeValue<'a>, draft: &Draft<'a>) -> Change<'a> {
     Change::Put {
         key,

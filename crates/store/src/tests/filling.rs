@@ -1,9 +1,12 @@
-//! A slot that is filled in the order of a scan.
+//! A slot that is filled in the order of a scan, and one that has left.
 
 use alloc::format;
 use alloc::vec::Vec;
 
+use ringhold_types::entry::{ContentType, Deadlines};
+
 use super::{Bench, NS};
+use crate::entry::{Put, Role, Value};
 
 #[test]
 fn a_reserved_table_is_not_built_again_while_it_is_filled() {
@@ -36,5 +39,53 @@ fn a_reserve_beyond_reason_takes_one_part_and_goes_with_its_slot() {
     bench.shard.check_invariants();
     bench.shard.clear(NS, at.slot, &mut bench.twin);
     assert_eq!(bench.budget.used(), before);
+    bench.shard.check_invariants();
+}
+
+#[test]
+fn what_was_cleared_can_wait_unless_the_engine_or_the_namespace_is_nearly_full() {
+    for (count, quota, is_needed) in
+        [(9000, None, false), (9000, Some(3 << 19), true), (55_000, None, true)]
+    {
+        let mut bench = Bench::new();
+        bench.shard.configure(NS, quota, true, bench.now, &mut bench.twin).expect("there is room");
+        for number in 0..count {
+            bench.put(&format!("{{a}}{number}"), &[0; 100], None).expect("there is room");
+        }
+        bench.shard.clear(NS, bench.seed.key(b"a").slot, &mut bench.twin);
+        let tick = bench.shard.tick(bench.now, &mut bench.twin, 64);
+        assert!(tick.more && tick.handled >= 64);
+        assert_eq!(tick.is_urgent, is_needed, "{count} entries, a quota of {quota:?}");
+        assert_eq!(tick.unneeded, if is_needed { 0 } else { tick.handled });
+        bench.shard.check_invariants();
+    }
+}
+
+#[test]
+fn most_new_entries_of_a_copy_are_added_the_short_way_and_no_others() {
+    let mut bench = Bench::new();
+    let add = |bench: &mut Bench, key: &str| {
+        let put = Put {
+            value: Value::Bytes(b"v"),
+            kind: 0,
+            deadlines: Deadlines::NEVER,
+            client_flags: 0,
+            content_type: ContentType::NONE,
+        };
+        let entry = (NS, key.as_bytes(), bench.seed.key(key.as_bytes()));
+        let is_added = bench.shard.add_copy(entry, &put, bench.now, &mut bench.twin).is_some();
+        assert!(is_added || bench.put(key, b"v", None).is_ok());
+        bench.check(key);
+        is_added
+    };
+    bench.shard.set_role(bench.seed.key(b"a").slot, Role::Backup);
+    let keys: Vec<_> = (0..5000).map(|number| format!("{{a}}{number}")).collect();
+    let added = keys.iter().filter(|key| add(&mut bench, key)).count();
+    assert!(
+        (4900..5000).contains(&added),
+        "{added}: the others open a segment or enlarge the table"
+    );
+    assert!(!keys.iter().any(|key| add(&mut bench, key)), "they are there");
+    assert!(!(0..9).any(|number| add(&mut bench, &format!("{{b}}{number}"))), "it is no copy");
     bench.shard.check_invariants();
 }

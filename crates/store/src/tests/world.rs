@@ -258,8 +258,19 @@ impl World {
 
     /// Stores inline bytes, or through pages of its own if they are long.
     pub(super) fn put(&mut self, key: &Key, content: &Content) -> Result<Outcome, UpdateError> {
-        let what = self.call_for(key, content.value.len());
-        let done = self.update(key, what, |_| Decision::Put(put_of(content, &content.value)));
+        let (what, put) =
+            (self.call_for(key, content.value.len()), || put_of(content, &content.value));
+        let (slot, now) = (key.at.slot, self.twin.now);
+        let is_new_copy = self.twin.role(slot) == Role::Backup
+            && self.twin.entry(key.ns, slot, &key.bytes).is_none();
+        let added = self.call(self.shard_of(slot), Call::Update, |shard, twin| {
+            shard.add_copy((key.ns, &key.bytes, key.at), &put(), now, twin)
+        });
+        assert!(added.is_none() || is_new_copy, "nothing else is added the short way");
+        let done = match added {
+            Some(version) => Ok(Outcome::Put { version, created: true }),
+            None => self.update(key, what, |_| Decision::Put(put())),
+        };
         if done.is_ok() {
             self.assert_stored(key, content);
         }
