@@ -6,6 +6,7 @@
 //! system backs with one huge page each where it can (docs/decisions/0019); blocks that are freed beyond 4 MiB are
 //! given back at once, in their chunk if all of it is free. All else goes to the system's allocator: other sizes, and memory
 //! that is not asked for as zeros, which the engine's is; a list that grows passes through these sizes too, and is soon gone.
+//! While the engine grows fast, up to 4 MiB more are there before they are asked for (`ahead`).
 //!
 //! A program that embeds a node sets it as its global allocator, or does not: it changes nothing but time, memory and
 //! addresses.
@@ -15,12 +16,15 @@
 //!
 //! The idea is that of slabs: J. Bonwick, "The Slab Allocator", USENIX Summer 1994.
 
+mod ahead;
 #[cfg(test)]
 mod tests;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use ahead::Ahead;
 
 /// Blocks are multiples of this, in bytes: the page of most machines. Where pages are longer a block could not be given back
 /// without its neighbours, and all memory is the system allocator's.
@@ -105,6 +109,7 @@ struct Blocks {
     /// Bytes of free blocks that keep their memory, and the least that they were since [`cool`] looked.
     warm: usize,
     warm_least: usize,
+    ahead: Ahead,
     chunks: [Chunk; CHUNKS_MAX],
 }
 
@@ -114,14 +119,15 @@ static BLOCKS: Mutex<Blocks> = Mutex::new(Blocks::NONE);
 static EXPECTED: AtomicUsize = AtomicUsize::new(0);
 
 /// Tells how many bytes the engine will take. The last eighth of them gets small pages: which chunk is the last is not known
-/// before, and of a huge page there is all or nothing, so that a small engine would take more than it was given.
+/// before, and of a huge page there is all or nothing, so that a small engine would take more than it was given. To be
+/// called several times a second: it starts the thread of [`ahead`] when that is first needed.
 pub(crate) fn expect(bytes: u64) {
     EXPECTED.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
+    ahead::start();
 }
 
-/// Whether chunk `number` will surely be full.
-fn will_be_full(number: usize) -> bool {
-    let expected = EXPECTED.load(Ordering::Relaxed);
+/// Whether chunk `number` of an engine of `expected` bytes will surely be full.
+fn will_be_full(number: usize, expected: usize) -> bool {
     expected == 0 || (number + 1) * CHUNK_LEN <= expected / 8 * 7
 }
 
@@ -156,6 +162,7 @@ impl Blocks {
         spare_warm: 0,
         warm: 0,
         warm_least: 0,
+        ahead: Ahead::NONE,
         chunks: [Chunk::EMPTY; CHUNKS_MAX],
     };
 
@@ -261,24 +268,31 @@ impl Blocks {
         if is_last { self.end_chunk(number) } else { None }
     }
 
+    /// A spare chunk or a new one, which is in no list then, and whether it has kept its memory.
+    fn free_chunk(&mut self) -> Option<(usize, bool)> {
+        if let Some(number) = self.spare.checked_sub(1) {
+            let Chunk { after, is_warm, .. } = self.chunks[number];
+            self.spare = after;
+            self.spare_warm -= usize::from(is_warm);
+            return Some((number, is_warm));
+        }
+        if self.used == self.room || !system::open(self.base + self.used * CHUNK_LEN, CHUNK_LEN) {
+            return None;
+        }
+        self.used += 1;
+        Some((self.used - 1, false))
+    }
+
     /// Begins the list of a class with a chunk of free blocks.
     fn start_chunk(&mut self, class: usize) -> Option<()> {
-        let mut is_warm = false;
-        let number = if self.spare > 0 {
-            let number = self.spare - 1;
-            self.spare = self.chunks[number].after;
-            is_warm = self.chunks[number].is_warm;
-            self.spare_warm -= usize::from(is_warm);
-            number
-        } else if self.used < self.room
-            && system::open(self.base + self.used * CHUNK_LEN, CHUNK_LEN)
-        {
-            self.used += 1;
-            self.used - 1
-        } else {
-            return None;
-        };
         let size = size_of_class(class);
+        // The first chunk of a size may be the only one, for a few buffers: a huge page would be there as a whole.
+        let is_first = self.counts[class] == 0;
+        let ready = if is_huge(size) && !is_first { self.ahead.take() } else { None };
+        let (number, mut is_warm) = match ready {
+            Some(number) => (number, false),
+            None => self.free_chunk()?,
+        };
         let count = CHUNK_LEN / size;
         let mut all = [0; WORDS];
         for (word, bits) in all.iter_mut().enumerate() {
@@ -292,11 +306,14 @@ impl Blocks {
         }
         self.warm += if is_warm { count * size } else { 0 };
         let cold = if is_warm { [0; WORDS] } else { all };
-        // The first chunk of a size may be the only one, for a few buffers: a huge page would be there as a whole.
-        let is_split = self.counts[class] == 0 || !will_be_full(number);
+        let is_split = ready.is_none()
+            && (is_first || !will_be_full(number, EXPECTED.load(Ordering::Relaxed)));
         self.chunks[number] =
             Chunk { free: all, cold, free_count: count, class, is_split, ..Chunk::EMPTY };
-        system::prefer_huge(start, CHUNK_LEN, is_huge(size) && !is_split);
+        // Advice would wait for the thread that makes the next one ready.
+        if ready.is_none() {
+            system::prefer_huge(start, CHUNK_LEN, is_huge(size) && !is_split);
+        }
         self.counts[class] += 1;
         self.link(number);
         Some(())
@@ -351,7 +368,11 @@ fn broken(_invariant: &str) -> ! {
 }
 
 fn blocks() -> MutexGuard<'static, Blocks> {
-    BLOCKS.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&BLOCKS)
+}
+
+fn lock(blocks: &Mutex<Blocks>) -> MutexGuard<'_, Blocks> {
+    blocks.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The class of the blocks that a layout gets; `None`: the system's allocator has it.
@@ -407,6 +428,7 @@ fn put_back(mut all: MutexGuard<'_, Blocks>, address: usize, is_cold: bool) {
 
 /// Gives the memory of free blocks back that nobody asked for since the last call; to be called every now and then.
 pub(crate) fn cool() {
+    ahead::cool(&BLOCKS);
     let mut all = blocks();
     let mut idle = all.warm_least;
     all.warm_least = all.warm;
@@ -492,6 +514,8 @@ mod system {
     }
 
     pub(super) fn prefer_huge(_address: usize, _len: usize, _is_wanted: bool) {}
+
+    pub(super) fn populate(_address: usize, _len: usize) {}
 
     pub(super) fn forget(_address: usize, _len: usize) {}
 }

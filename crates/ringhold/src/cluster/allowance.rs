@@ -1,16 +1,21 @@
 //! How much of the data of slots may be sent to members that are being filled: what the cluster's setting allows, a little at a
 //! time, and less while this machine has too much to do. That is seen by how late this thread wakes up; what is sent is halved
 //! then, and grows again little by little (D. Chiu and R. Jain, "Analysis of the increase and decrease algorithms for congestion
-//! avoidance", 1989).
+//! avoidance", 1989). Where clients are served and nobody waits for the copies, it grows more slowly: docs/decisions/0071.
 
 use std::time::Duration;
 
+use ringhold_cluster::health::SlotCounts;
+use ringhold_cluster::map::Map;
+use ringhold_types::id::Member;
 use ringhold_types::time::Instant;
 
-/// Bytes that are sent at a time, in a fraction of a millisecond: what clients write waits for no more.
+/// Bytes that are sent at a time at usual rates, in a fraction of a millisecond: what clients write waits for no more.
 const PART_LEN: u64 = 32 << 10;
 /// Where the rate is low, a part is what it allows in this time.
 const PART_TIME: Duration = Duration::from_millis(1);
+/// Where it is high, parts are longer instead of more often than this: each costs both nodes calls of the system.
+const PART_TIME_MIN: Duration = Duration::from_micros(250);
 /// What was not used for longer than this is lost: who comes late has too much to do already.
 const KEPT: Duration = Duration::from_millis(10);
 
@@ -20,9 +25,28 @@ const RATE_MAX: u64 = 1 << 30;
 /// than one.
 const LATE: Duration = Duration::from_micros(1300);
 /// All of what is allowed.
-const WHOLE: u64 = 64;
+const WHOLE: u64 = 512;
 /// The least share of it.
-const SHARE_MIN: u64 = 4;
+const SHARE_MIN: u64 = WHOLE / 16;
+
+/// Who gives way. Its number is the share that is won back with each waking in time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// Transfers do: with one waking in a hundred late they settle at three tenths of what is allowed.
+    Yielding = 1,
+    /// They keep nine tenths then.
+    Pressing = 8,
+}
+
+impl Pace {
+    /// That of a node with clients: somebody waits for the copies if slots lack some, or a node that has some is on its way out.
+    pub(super) fn beside_clients(map: &Map) -> Self {
+        let gives_up =
+            |member: &Member| map.node(member.node).is_some_and(|it| it.state.gives_up());
+        let is_leaving = map.configs().any(|(config, _)| config.isr.iter().any(gives_up));
+        if is_leaving || SlotCounts::of(map).degraded > 0 { Self::Pressing } else { Self::Yielding }
+    }
+}
 
 /// What may be sent now.
 #[derive(Debug)]
@@ -47,9 +71,9 @@ impl Default for Allowance {
 
 impl Allowance {
     /// Notes how late the thread woke up.
-    pub(super) fn note_late(&mut self, late: Duration) {
-        self.share =
-            if late > LATE { (self.share / 2).max(SHARE_MIN) } else { (self.share + 1).min(WHOLE) };
+    pub(super) fn note_late(&mut self, late: Duration, pace: Pace) {
+        let share = if late > LATE { self.share / 2 } else { self.share + pace as u64 };
+        self.share = share.clamp(SHARE_MIN, WHOLE);
     }
 
     /// Adds what has come since the last call where `rate` bytes a second are allowed.
@@ -69,9 +93,9 @@ impl Allowance {
         u64::try_from(len).unwrap_or(u64::MAX)
     }
 
-    /// What is sent at a time: less than usual where the rate is low.
+    /// What is sent at a time: less than usual where the rate is low, more where it is high.
     fn part(&self) -> u64 {
-        PART_LEN.min(self.len_of(PART_TIME)).max(1)
+        PART_LEN.clamp(self.len_of(PART_TIME_MIN), self.len_of(PART_TIME)).max(1)
     }
 
     /// Takes as much as is sent at a time, if there is so much.
@@ -105,7 +129,7 @@ mod tests {
             while parts < 10_000 && now < Instant(0).after(Duration::from_secs(2)) {
                 allowance.grow(now, rate);
                 if let Some(len) = allowance.take() {
-                    assert!(len <= 32 << 10);
+                    assert!(len <= if rate <= 100 << 20 { 32 << 10 } else { 270_000 });
                     // Entries are whole.
                     let beyond = parts % 3 * 10_000;
                     allowance.owe(beyond);
@@ -130,7 +154,8 @@ mod tests {
     fn less_is_sent_while_others_need_the_processor() {
         let mut allowance = Allowance::default();
         let mut rate_after = |late, times| {
-            (0..times).for_each(|_| allowance.note_late(Duration::from_micros(late)));
+            (0..times)
+                .for_each(|_| allowance.note_late(Duration::from_micros(late), Pace::Pressing));
             allowance.grow(Instant(0), 64_000);
             allowance.rate
         };
@@ -139,5 +164,20 @@ mod tests {
         assert_eq!(rate_after(5000, 99), 4000, "some is always sent");
         assert_eq!(rate_after(900, 30), 34_000);
         assert_eq!(rate_after(900, 30), 64_000);
+    }
+
+    #[test]
+    fn what_nobody_waits_for_is_slow_to_take_its_share_back() {
+        // The mean share in percent, where one waking in `period` is late.
+        let percent = |pace, period: u64| {
+            let mut allowance = Allowance::default();
+            let shares = (1..=100_000).map(|turn| {
+                allowance.note_late(if turn % period == 0 { 2 * LATE } else { LATE }, pace);
+                allowance.share
+            });
+            shares.sum::<u64>() / WHOLE / 1000
+        };
+        assert_eq!([20, 100, 2000].map(|period| percent(Pace::Yielding, period)), [8, 29, 96]);
+        assert_eq!([20, 100, 2000].map(|period| percent(Pace::Pressing, period)), [44, 91, 99]);
     }
 }

@@ -16,10 +16,10 @@ use ringhold_node::core::Sender;
 use ringhold_node::member::{Input, Output, Participant};
 use ringhold_node::peers::{FOLLOWS, Lane};
 use ringhold_node::secret::Secret;
-use ringhold_types::id::Member;
+use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Instant, Now};
 
-use super::allowance::Allowance;
+use super::allowance::{Allowance, Pace};
 use super::board::{Keepers, MembershipEnd, OtherVersion};
 use super::connections::{BELL, Change, Connections};
 use super::disk::{DataDir, Writer};
@@ -39,6 +39,10 @@ const TICK_ALONE: Duration = Duration::from_millis(100);
 const EVENTS_PER_TURN: usize = 1024;
 /// Transfers add to the bytes that wait for other nodes until there are so many.
 const BACKLOG_MAX: usize = 1 << 20;
+/// Fewer requests a second to this node are taken for those of operators and monitors, to whom transfers do not give way.
+const CLIENTS_RATE_MIN: u64 = 100;
+/// They do for so long after any request that another node has forwarded, or answered.
+const FORWARDED_LASTS: Duration = Duration::from_millis(100);
 
 /// Who reaches another node and is not reached by any for so long has announced a wrong address.
 const UNREACHED_MAX: Duration = Duration::from_secs(3);
@@ -77,6 +81,10 @@ pub(super) struct MemberLoop {
     surveyor: Option<Surveyor>,
     bell: Arc<Waker>,
     allowance: Allowance,
+    /// That of transfers beside clients, and the map that it is of.
+    pace: (MapIdx, Pace),
+    /// Until when another node's clients count as this one's.
+    forwarded_until: Instant,
     /// When the next part of transfers may be sent.
     next_transfer: Instant,
     /// What the machine wants, until it is done.
@@ -130,6 +138,8 @@ impl MemberLoop {
             surveyor: None,
             bell: Arc::clone(&bell),
             allowance: Allowance::default(),
+            pace: (MapIdx(0), Pace::Pressing),
+            forwarded_until: Instant(0),
             next_transfer: Instant(u64::MAX),
             wanted: Vec::new(),
             opened: Vec::new(),
@@ -176,7 +186,8 @@ impl MemberLoop {
             self.step(now, Input::ClockJumped);
         }
         if !wait.is_zero() && now.instant >= due && self.participant.is_transferring() {
-            self.allowance.note_late(now.instant.since(due));
+            let pace = self.pace(now.instant);
+            self.allowance.note_late(now.instant.since(due), pace);
         }
         events.iter().for_each(|event| self.connections.on_event(event));
         self.connections.accept(now.instant);
@@ -304,6 +315,19 @@ impl MemberLoop {
         }
     }
 
+    /// Whether transfers give way now.
+    fn pace(&mut self, now: Instant) -> Pace {
+        let is_asked = self.shared.node.stats.commands_per_second() >= CLIENTS_RATE_MIN;
+        if !is_asked && now >= self.forwarded_until {
+            return Pace::Pressing;
+        }
+        let map = self.participant.core().map();
+        if self.pace.0 != map.idx {
+            self.pace = (map.idx, Pace::beside_clients(map));
+        }
+        self.pace.1
+    }
+
     /// Sends a part of what fills copies of others, if it is time.
     fn transfer(&mut self, now: Now) {
         self.next_transfer = Instant(u64::MAX);
@@ -410,7 +434,10 @@ impl MemberLoop {
                 Some(writer) => writer.write(write),
                 None => self.step(now, Input::Persisted),
             },
-            Output::Request { from, frame } => post.request_came(from, frame),
+            Output::Request { from, frame } => {
+                self.forwarded_until = now.instant.after(FORWARDED_LASTS);
+                post.request_came(from, frame);
+            }
             Output::Unsent { frames, .. } => post.requests_unsent(&frames),
             Output::Lost { to } => post.requests_lost(to),
             Output::Called { connection, call } if self.may_follow => {

@@ -52,6 +52,8 @@ const TICK_ITEMS: u64 = 512;
 const TICK_ITEMS_UNHURRIED: u64 = 128;
 /// After such a step the worker rests so long for each entry, so that compacting takes a twentieth of its time, evenly.
 const REST_PER_ITEM: Duration = Duration::from_micros(12);
+/// The same for an entry that was cleared, of which only the header is read.
+const REST_PER_CLEARED: Duration = Duration::from_micros(1);
 /// The most shards that are ticked before clients are served again.
 const SHARDS_PER_TURN: usize = 8;
 /// How often the process's memory and processor time are measured, in ticks.
@@ -76,7 +78,9 @@ enum Upkeep {
     Done,
     /// Perhaps segments to be compacted.
     Unhurried,
-    /// Entries that have expired or were cleared, or too many for the limit.
+    /// Entries that were cleared, as those of slots that have moved away, and whose memory nobody needs yet.
+    Cleared,
+    /// Entries that may have expired, or whose memory is needed.
     Urgent,
 }
 
@@ -537,28 +541,32 @@ impl Worker {
             // Else it would be found out at the next request, whenever that comes.
             self.shared.shards.check_clock(&mut self.clock);
         }
-        let is_urgent = self.upkeep.max(self.upkeep_before) == Upkeep::Urgent;
-        let items_max = if is_urgent { TICK_ITEMS } else { TICK_ITEMS_UNHURRIED };
-        let handled = self.tick_shards(now, items_max);
+        let due = self.upkeep.max(self.upkeep_before);
+        let items_max = if due > Upkeep::Unhurried { TICK_ITEMS } else { TICK_ITEMS_UNHURRIED };
+        let (handled, unneeded) = self.tick_shards(now, items_max);
+        let times = |count| u32::try_from(count).unwrap_or(u32::MAX);
         let is_over = self.tick_shard >= self.shared.shards.count();
         // Between two parts of a pass, and between two passes while there is work, clients are served.
         let rest = match self.upkeep {
             Upkeep::Done if is_over => TICK,
-            Upkeep::Unhurried if !is_urgent => {
-                REST_PER_ITEM.saturating_mul(u32::try_from(handled).unwrap_or(u32::MAX)).min(TICK)
+            Upkeep::Unhurried | Upkeep::Cleared if due < Upkeep::Urgent => {
+                REST_PER_ITEM * times(handled - unneeded) + REST_PER_CLEARED * times(unneeded)
             }
-            Upkeep::Done | Upkeep::Unhurried | Upkeep::Urgent => Duration::ZERO,
+            Upkeep::Done | Upkeep::Unhurried | Upkeep::Cleared | Upkeep::Urgent => {
+                REST_PER_CLEARED * times(unneeded)
+            }
         };
-        self.next_tick = now.instant.after(rest);
+        self.next_tick = now.instant.after(rest.min(TICK));
         if is_over {
             self.tick_shard = self.idx;
             self.upkeep_before = std::mem::replace(&mut self.upkeep, Upkeep::Done);
         }
     }
 
-    /// Goes on with the ticks of this worker's shards, for about `items_max` entries; how many they were.
-    fn tick_shards(&mut self, now: Now, items_max: u64) -> u64 {
-        let mut handled = 0;
+    /// Goes on with the ticks of this worker's shards, for about `items_max` entries; how many they were, and how many of
+    /// them had been cleared and could have waited.
+    fn tick_shards(&mut self, now: Now, items_max: u64) -> (u64, u64) {
+        let (mut handled, mut unneeded) = (0, 0);
         for _ in 0..SHARDS_PER_TURN {
             if self.tick_shard >= self.shared.shards.count() {
                 break;
@@ -575,16 +583,18 @@ impl Worker {
             }
             drop(cell);
             if done.more {
-                self.upkeep = Upkeep::Urgent;
+                let due = if done.is_urgent { Upkeep::Urgent } else { Upkeep::Cleared };
+                self.upkeep = self.upkeep.max(due);
             }
             self.tick_shard += self.shared.workers;
             handled += done.handled;
+            unneeded += done.unneeded;
             if handled >= items_max {
                 self.upkeep = self.upkeep.max(Upkeep::Unhurried);
                 break;
             }
         }
-        handled
+        (handled, unneeded)
     }
 
     fn is_pause(&self, now: Now) -> bool {

@@ -60,6 +60,14 @@ pub(super) fn prefer_huge(address: usize, len: usize, is_wanted: bool) {
     let _advised = unsafe { madvise(start, len, advice) };
 }
 
+/// Has memory put behind a range, by writing to it: `MADV_POPULATE_WRITE` would keep all threads from mapping anything meanwhile.
+pub(super) fn populate(address: usize, len: usize) {
+    for page in (address..address + len).step_by(STEP) {
+        // SAFETY: the range is part of the mapping of `room`, open, and of blocks that nobody has.
+        unsafe { std::ptr::with_exposed_provenance_mut::<u8>(page).write_volatile(0) };
+    }
+}
+
 /// Gives the memory of a range back; it reads as zeros when it is used again.
 pub(super) fn forget(address: usize, len: usize) {
     let start = std::ptr::with_exposed_provenance_mut(address);

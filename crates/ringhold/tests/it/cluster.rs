@@ -46,6 +46,13 @@ pub(crate) fn replicated(cluster: &ClusterSnapshot, nodes: usize) -> bool {
         && live().all(|node| has_share(node.primaries))
 }
 
+fn await_three_voters(http: &mut Client) {
+    ask_until(http, "GET /v1/cluster?slots=false", |answer| {
+        let cluster: Value = serde_json::from_str(answer).expect("JSON");
+        cluster["metadata"]["voters"].as_array().is_some_and(|voters| voters.len() == 3)
+    });
+}
+
 /// Starts a node whose secret is `text`; no two calls with the same `name`.
 fn start_with_secret(name: &str, text: &str, join: &[&Node]) -> Result<Node, String> {
     let file = std::env::temp_dir().join(format!("ringhold-secret-{name}-{}", std::process::id()));
@@ -141,6 +148,27 @@ fn a_directory_of_another_node_is_refused() {
 
     let unwritable = Settings { data_dir: Some("/sys".into()), ..named("a", &[]) };
     assert!(refusal(&unwritable).contains("data-dir: /sys cannot be used"));
+}
+
+#[test]
+fn who_is_told_of_a_node_that_is_gone_asks_those_of_its_log() {
+    let folder = std::env::temp_dir().join(format!("ringhold-asks-{}", std::process::id()));
+    let with_it = |settings| Settings { data_dir: Some(folder.clone()), ..settings };
+    let first = start("a", &[]);
+    let second = Node::start(&with_it(named("b", &[&first]))).expect("it starts");
+    let third = start("c", &[&first]);
+    await_all(&[&first, &second, &third], "two copies", |cluster| replicated(cluster, 3));
+    await_three_voters(&mut Client::connect(&second.http()[0]));
+    let join = vec![second.peer().to_string()];
+    second.abandon();
+    // Under another name its log is set aside, and nothing else says where the cluster is.
+    let other = Settings { join, broken_log: BrokenLog::SetAside, ..with_it(named("d", &[])) };
+    let fourth = Node::start(&other).expect("it finds the others");
+    await_all(&[&first, &third, &fourth], "it is one of them", |cluster| {
+        cluster.nodes.iter().any(|node| node.name == "d") && cluster.nodes.len() == 4
+    });
+    [fourth, third, first].into_iter().for_each(Node::abandon);
+    std::fs::remove_dir_all(&folder).expect("it was there");
 }
 
 /// Starts a node that does not start; why.
@@ -291,10 +319,7 @@ fn what_a_cluster_misses_is_told_over_each_protocol() {
     let all = [&first, &second, &third];
     await_all(&all, "three copies", |cluster| cluster.slots.replicated == ALL);
     let mut http = Client::connect(&first.http()[0]);
-    ask_until(&mut http, "GET /v1/cluster?slots=false", |answer| {
-        let cluster: Value = serde_json::from_str(answer).expect("JSON");
-        cluster["metadata"]["voters"].as_array().is_some_and(|voters| voters.len() == 3)
-    });
+    await_three_voters(&mut http);
     let (_, _, ready) = send(&mut http, "GET /readyz?verbose", "", "");
     assert!(ready.contains("\ndegraded slots: 0\nmissing voters: 0\n"), "{ready}");
 
