@@ -22,8 +22,8 @@ const KEY_LEN: usize = 16;
 const SPEED_MIN: f64 = 200.0;
 /// A `transfer_rate` that no node reaches, in MiB a second.
 const UNLIMITED: u64 = 1 << 20;
-/// Those at which clients are watched, in MiB a second; the first is the default.
-const TRANSFER_RATES: [u64; 3] = [64, 4, 1];
+/// That at which clients are watched, in MiB a second.
+const DEFAULT_RATE: u64 = 64;
 /// Requests a second while entries move.
 const RATE: u32 = 5000;
 const SLOWER_MAX: f64 = 2.0;
@@ -31,6 +31,8 @@ const SLOWER_MAX: f64 = 2.0;
 const IDLE: Duration = Duration::from_secs(8);
 /// A segment of the nodes' engines, in bytes.
 const SEGMENT_LEN: usize = 32 << 10;
+/// More bytes than a move takes in all nodes and in the kernel.
+const WARMED_LEN: usize = 768 << 20;
 
 /// Three nodes with entries, and a fourth that waits to be added.
 struct Growth<'t> {
@@ -55,19 +57,28 @@ struct Moved {
 pub(super) fn speed(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
         "## Entries move\n\nA fourth node is added to three, which have two copies of each entry, under keys of {KEY_LEN} B; no setting limits it, and nobody asks for anything. Processor time is all that the new node, and the three others together, use \
-         from the order until it is carried out. Medians of {rounds} rounds.\n\n| values, B | entries moved | seconds | MB a second of processor time: who takes them | who send them | must: {SPEED_MIN} |\n|--:|--:|--:|--:|--:|---|\n"
+         from the order until it is carried out; the senders free what they gave away mostly after that. The host of a virtual machine may take back memory that was free for some seconds, and its work for \
+         the next write to it counts as the writer's. So there are rounds in which another process has written to {} MiB and freed them just before (*warm*). \
+         Medians of {rounds} rounds.\n\n| values, B | memory | entries moved | seconds | MB a second of processor time: who takes them | who send them | must: {SPEED_MIN} |\n|--:|---|--:|--:|--:|--:|---|\n",
+        WARMED_LEN >> 20
     );
     let mut figures = json!({});
-    for values @ (len, _) in VALUES {
+    let cases = VALUES.into_iter().flat_map(|values| [(values, false), (values, true)]);
+    for (values @ (len, _), is_warm) in cases {
         let [moved, took, taker, senders] = in_rounds(rounds, || {
-            let Moved { entries, took, speeds } = Growth::new(tool, values, UNLIMITED)?.grow()?;
+            let growth = Growth::new(tool, values, UNLIMITED)?;
+            if is_warm {
+                std::hint::black_box(vec![1u8; WARMED_LEN]);
+            }
+            let Moved { entries, took, speeds } = growth.grow()?;
             Ok([entries, took.as_secs_f64(), speeds[0], speeds[1]])
         })?;
         let verdict = verdict(median(&taker).min(median(&senders)) >= SPEED_MIN);
         let speeds = [&taker, &senders].map(|speeds| with_spread(speeds, 0)).join(" | ");
         let (moved, took) = (median(&moved), median(&took));
-        writeln!(text, "| {len} | {moved:.0} | {took:.1} | {speeds} | {verdict} |")?;
-        figures[len.to_string()] =
+        let memory = if is_warm { "warm" } else { "as found" };
+        writeln!(text, "| {len} | {memory} | {moved:.0} | {took:.1} | {speeds} | {verdict} |")?;
+        figures[len.to_string()][memory] =
             json!({ "entries": moved, "took_s": took, "taker_mb": taker, "senders_mb": senders });
     }
     Ok((text + "\n", figures))
@@ -78,32 +89,33 @@ pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Valu
     let (len, entries) = VALUES[0];
     let mut text = format!(
         "## What clients notice\n\nA fourth node is added to three with {entries} entries of {len} B and gets half as many copies, while 200 clients offer {RATE} requests a second (one in five a write) through one node. \
-         Nodes and clients share this machine. The control is what that alone costs: nothing moves, and another process takes as much new memory as the fourth node did, in as much time. \
-         Medians of {rounds} rounds.\n\n| `transfer_rate`, MiB/s | seconds | p99 idle, ms | p99 moving, ms | moving / idle | must: ≤ {SLOWER_MAX} | control / idle |\n|--:|--:|--:|--:|--:|---|--:|\n"
+         Then it is drained. `transfer_rate` is the default, {DEFAULT_RATE} MiB/s. Nodes and clients share this machine. In the control nothing moves, and another process takes as much new memory as the fourth node did, in as much time. \
+         Medians of {rounds} rounds.\n\n| the fourth node | seconds | p99 idle, ms | p99 meanwhile, ms | meanwhile / idle | must: ≤ {SLOWER_MAX} |\n|---|--:|--:|--:|--:|---|\n"
     );
-    let mut figures = json!({});
-    for rate in TRANSFER_RATES {
-        let [took, idle, moving, control] = in_rounds(rounds, || {
-            let growth = Growth::new(tool, VALUES[0], rate)?;
-            let (idle, ()) = growth.p99_during(|| growth.clock.wait(IDLE))?;
-            let (moving, moved) = growth.p99_during(|| growth.grow())?;
-            let took = moved?.took;
-            // Until the nodes have compacted what they gave away.
-            growth.clock.wait(IDLE);
-            let (control, _memory) = growth.p99_during(|| growth.take_memory(took))?;
-            Ok([took.as_secs_f64(), idle, moving, control])
-        })?;
-        figures[rate.to_string()] =
-            json!({ "took_s": took, "idle_ms": idle, "moving_ms": moving, "control_ms": control });
-        let by_idle = |p99: &[f64]| p99.iter().zip(&idle).map(|(it, idle)| it / idle).collect();
-        let [slower, control]: [Vec<f64>; 2] = [by_idle(&moving), by_idle(&control)];
-        let verdict = verdict(median(&slower) <= SLOWER_MAX);
-        let [slower, control] = [slower, control].map(|ratios| with_spread(&ratios, 1));
-        let [took, idle, moving] = [took, idle, moving].map(|all| median(&all));
-        writeln!(
-            text,
-            "| {rate} | {took:.1} | {idle:.2} | {moving:.2} | {slower} | {verdict} | {control} |"
-        )?;
+    let [idle, added_s, added, control, drained_s, drained] = in_rounds(rounds, || {
+        let growth = Growth::new(tool, VALUES[0], DEFAULT_RATE)?;
+        let (idle, ()) = growth.p99_during(|| growth.clock.wait(IDLE))?;
+        let (added, moved) = growth.p99_during(|| growth.grow())?;
+        let took = moved?.took;
+        // Until the nodes have compacted what they gave away.
+        growth.clock.wait(IDLE);
+        let (control, _memory) = growth.p99_during(|| growth.take_memory(took))?;
+        let (drained, drain_took) = growth.p99_during(|| growth.drain())?;
+        Ok([idle, took.as_secs_f64(), added, control, drain_took?.as_secs_f64(), drained])
+    })?;
+    let mut figures = json!({ "idle_ms": idle });
+    let rows = [
+        ("added", &added_s, added),
+        ("drained", &drained_s, drained),
+        ("control", &added_s, control),
+    ];
+    for (what, took, p99) in rows {
+        figures[what] = json!({ "took_s": took, "p99_ms": p99 });
+        let slower: Vec<f64> = p99.iter().zip(&idle).map(|(it, idle)| it / idle).collect();
+        let verdict = if what == "control" { "" } else { verdict(median(&slower) <= SLOWER_MAX) };
+        let [took, idle, p99] = [took, &idle, &p99].map(|all| median(all));
+        let slower = with_spread(&slower, 1);
+        writeln!(text, "| {what} | {took:.1} | {idle:.2} | {p99:.2} | {slower} | {verdict} |")?;
     }
     Ok((text + "\n", figures))
 }
@@ -159,6 +171,13 @@ impl<'t> Growth<'t> {
             self.entries as f64 / SLOTS as f64 * cluster.slots_since(idx, "filled")? as f64;
         let bytes = entries * (KEY_LEN + self.value_len) as f64;
         Ok(Moved { entries, took, speeds: [0, 1].map(|who| bytes / (after[who] - before[who])) })
+    }
+
+    /// Drains the fourth node; how long that takes.
+    fn drain(&self) -> anyhow::Result<Duration> {
+        let begin = self.clock.now();
+        operate(&self.cluster, self.clock, "PATCH /v1/cluster/nodes/n3", r#"{"drain":true}"#)?;
+        Ok(self.clock.now() - begin)
     }
 
     /// Takes the memory of the keys and values that move, evenly within this time, and as a node does: with the same allocator.
