@@ -39,12 +39,17 @@ pub(super) enum Pace {
 }
 
 impl Pace {
-    /// That of a node with clients: somebody waits for the copies if slots lack some, or a node that has some is on its way out.
+    /// That of a node with clients: somebody waits for the copies if slots lack some, or have all of theirs on nodes that are
+    /// on their way out and may not stay for ever.
     pub(super) fn beside_clients(map: &Map) -> Self {
         let gives_up =
             |member: &Member| map.node(member.node).is_some_and(|it| it.state.gives_up());
-        let is_leaving = map.configs().any(|(config, _)| config.isr.iter().any(gives_up));
-        if is_leaving || SlotCounts::of(map).degraded > 0 { Self::Pressing } else { Self::Yielding }
+        let is_at_stake = map.configs().any(|(config, _)| config.isr.iter().all(gives_up));
+        if is_at_stake || SlotCounts::of(map).degraded > 0 {
+            Self::Pressing
+        } else {
+            Self::Yielding
+        }
     }
 }
 
@@ -119,7 +124,40 @@ impl Allowance {
 
 #[cfg(test)]
 mod tests {
+    use ringhold_cluster::command::Command;
+    use ringhold_cluster::map::{ClusterId, FOUNDER, Founding, Settings};
+    use ringhold_cluster::node::{Announcement, NodeName, NodeState};
+    use ringhold_types::id::{Incarnation, MapIdx};
+    use ringhold_types::slot::SLOTS;
+
     use super::*;
+
+    #[test]
+    fn transfers_give_way_unless_copies_are_missing_or_about_to_go() {
+        let name = |text| NodeName::new(text).expect("a name");
+        let (state, weight) = (NodeState::Draining, Default::default());
+        for (replicas, is_drained, pace) in
+            [(1, false, Pace::Yielding), (2, false, Pace::Pressing), (1, true, Pace::Pressing)]
+        {
+            let settings = Settings { replicas, ..Settings::STANDARD };
+            let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
+            let mut map = Map::founded(founding, name("a"), Announcement::of(1, 1, "a:1"));
+            let announced = Box::new(Announcement::of(2, 2, "b:1"));
+            let mut commands =
+                vec![Command::Register { name: name("b"), after: Incarnation(0), announced }];
+            commands.extend(is_drained.then_some(Command::SetNode {
+                node: FOUNDER.node,
+                state,
+                weight,
+            }));
+            map.apply(MapIdx(map.idx.0 + 1), 1, &commands);
+            assert_eq!(
+                Pace::beside_clients(&map),
+                pace,
+                "{replicas} copies, drained: {is_drained}"
+            );
+        }
+    }
 
     #[test]
     fn as_much_is_sent_as_the_rate_says_in_small_parts() {
