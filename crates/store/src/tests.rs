@@ -77,6 +77,17 @@ impl Log for Twin {
     }
 }
 
+/// A put of bytes that have nothing else but perhaps a deadline.
+fn plain(value: &[u8], hard: Option<UnixTime>) -> Put<'_> {
+    Put {
+        value: Value::Bytes(value),
+        kind: 0,
+        deadlines: Deadlines { hard, soft: None },
+        client_flags: 0,
+        content_type: ContentType::NONE,
+    }
+}
+
 struct Bench {
     shard: Shard,
     twin: Twin,
@@ -128,15 +139,7 @@ impl Bench {
         value: &[u8],
         hard: Option<UnixTime>,
     ) -> Result<Outcome, UpdateError> {
-        let deadlines = Deadlines { hard, soft: None };
-        let put = Put {
-            value: Value::Bytes(value),
-            kind: 0,
-            deadlines,
-            client_flags: 0,
-            content_type: ContentType::NONE,
-        };
-        self.update(key, Decision::Put(put))
+        self.update(key, Decision::Put(plain(value, hard)))
     }
 
     /// The steps of a look-up but the last.
@@ -757,13 +760,7 @@ fn directories_leave_room_for_entries() {
     for n in 0..64 {
         let ns = NamespaceId(n);
         let at = bench.seed.key(b"k");
-        let put = Put {
-            value: Value::Bytes(b"v"),
-            kind: 0,
-            deadlines: Deadlines::NEVER,
-            client_flags: 0,
-            content_type: ContentType::NONE,
-        };
+        let put = plain(b"v", None);
         let twin = &mut Twin::default();
         match bench.shard.update(ns, b"k", at, bench.now, twin, |_| Decision::Put(put)) {
             Ok(_) => made += 1,

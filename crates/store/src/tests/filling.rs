@@ -3,10 +3,8 @@
 use alloc::format;
 use alloc::vec::Vec;
 
-use ringhold_types::entry::{ContentType, Deadlines};
-
-use super::{Bench, NS};
-use crate::entry::{Put, Role, Value};
+use super::{Bench, NS, plain};
+use crate::entry::Role;
 
 #[test]
 fn a_reserved_table_is_not_built_again_while_it_is_filled() {
@@ -65,13 +63,7 @@ fn what_was_cleared_can_wait_unless_the_engine_or_the_namespace_is_nearly_full()
 fn most_new_entries_of_a_copy_are_added_the_short_way_and_no_others() {
     let mut bench = Bench::new();
     let add = |bench: &mut Bench, key: &str| {
-        let put = Put {
-            value: Value::Bytes(b"v"),
-            kind: 0,
-            deadlines: Deadlines::NEVER,
-            client_flags: 0,
-            content_type: ContentType::NONE,
-        };
+        let put = plain(b"v", None);
         let entry = (NS, key.as_bytes(), bench.seed.key(key.as_bytes()));
         let is_added = bench.shard.add_copy(entry, &put, bench.now, &mut bench.twin).is_some();
         assert!(is_added || bench.put(key, b"v", None).is_ok());
