@@ -307,42 +307,11 @@ impl Turn {
             return self.pass(connection);
         }
         let start = self.input_len;
-        let mut len = len;
-        if session.missing > 0 {
-            session.leftover.extend_from_slice(&self.input[start..start + len]);
-            session.missing = session.missing.saturating_sub(len);
-            if session.missing > 0 {
-                return self.pass(connection);
-            }
-            len = 0;
-        }
-        // What is not the value's follows behind what is kept of its request.
-        let mut unread = start..start + len;
-        if let Some(incoming) = &mut session.incoming
-            && !incoming.is_whole()
-        {
-            if incoming.spare().is_some() {
-                incoming.advance(len);
-                unread = start..start;
-            } else {
-                unread.start += incoming.take(&self.input[unread.clone()]);
-            }
-            if session.awaits_value() {
-                return self.pass(connection);
-            }
-        } else {
-            unread = start + session.leftover.len()..start + session.leftover.len() + len;
-        }
-        let from = start + session.leftover.len();
-        let mut end = from + unread.len();
-        if end > self.input.len() {
-            self.input.resize(end, 0);
-        }
-        self.input.copy_within(unread, from);
-        self.input[start..from].copy_from_slice(&session.leftover);
+        let is_fresh =
+            session.leftover.is_empty() && session.missing == 0 && session.incoming.is_none();
+        let end = if is_fresh { Some(start + len) } else { self.join(session, len) };
+        let Some(mut end) = end else { return self.pass(connection) };
         self.input_len = end;
-        // Given back, not kept: a connection between requests takes no memory for what it received before.
-        session.leftover = Vec::new();
         session.has_work = false;
         session.is_paused = false;
         let first = self.requests.len();
@@ -373,6 +342,47 @@ impl Turn {
             requests: first..self.requests.len(),
             decoded,
         });
+    }
+
+    /// Puts what `session` has left over before the `len` bytes that came, at the end of the input; where they end then.
+    /// `None`: more has to come before anything can be decoded.
+    fn join(&mut self, session: &mut Session, mut len: usize) -> Option<usize> {
+        let start = self.input_len;
+        if session.missing > 0 {
+            session.leftover.extend_from_slice(&self.input[start..start + len]);
+            session.missing = session.missing.saturating_sub(len);
+            if session.missing > 0 {
+                return None;
+            }
+            len = 0;
+        }
+        // What is not the value's follows behind what is kept of its request.
+        let mut unread = start..start + len;
+        if let Some(incoming) = &mut session.incoming
+            && !incoming.is_whole()
+        {
+            if incoming.spare().is_some() {
+                incoming.advance(len);
+                unread = start..start;
+            } else {
+                unread.start += incoming.take(&self.input[unread.clone()]);
+            }
+            if session.awaits_value() {
+                return None;
+            }
+        } else {
+            unread = start + session.leftover.len()..start + session.leftover.len() + len;
+        }
+        let from = start + session.leftover.len();
+        let end = from + unread.len();
+        if end > self.input.len() {
+            self.input.resize(end, 0);
+        }
+        self.input.copy_within(unread, from);
+        self.input[start..from].copy_from_slice(&session.leftover);
+        // Given back, not kept: a connection between requests takes no memory for what it received before.
+        session.leftover = Vec::new();
+        Some(end)
     }
 
     /// Notes a connection of which nothing can be decoded yet.

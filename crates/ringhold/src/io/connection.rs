@@ -136,6 +136,17 @@ pub(crate) struct Linger {
     pub(crate) left: usize,
 }
 
+/// Where a connection is on its way to be looked at.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Place {
+    /// Nothing is to be done for it.
+    Out,
+    /// In its worker's queue.
+    Queued,
+    /// There, and its bytes were received with those of others ([`super::together`]).
+    Received,
+}
+
 /// One client connection.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "facts about the socket, in any combination")]
@@ -159,7 +170,7 @@ pub(crate) struct Connection {
     /// it, and it is not told again.
     pub(crate) may_end: bool,
     /// Whether it is in the queue of connections to look at.
-    pub(crate) is_queued: bool,
+    pub(crate) place: Place,
     /// Whether writability was asked for.
     is_waiting_to_write: bool,
     /// Whether the client has shut its side down: nothing more will come.
@@ -197,7 +208,7 @@ impl Connection {
             told_pieces: 0,
             is_readable: true,
             may_end: false,
-            is_queued: false,
+            place: Place::Out,
             is_waiting_to_write: false,
             is_read_closed: false,
             active: now,
@@ -205,6 +216,11 @@ impl Connection {
             linger: None,
             is_abandoned: false,
         }
+    }
+
+    /// Notes that its turn has come; false: it has had it.
+    pub(crate) fn leave_queue(&mut self) -> bool {
+        std::mem::replace(&mut self.place, Place::Out) != Place::Out
     }
 
     /// Whether answers wait to be sent.
@@ -228,7 +244,10 @@ impl Connection {
 
     /// Whether there is nothing to do for it but to read what has come.
     pub(crate) fn is_only_read(&self) -> bool {
-        self.is_queued && self.is_readable && !self.is_blocked() && self.session.is_idle()
+        self.place == Place::Queued
+            && self.is_readable
+            && !self.is_blocked()
+            && self.session.is_idle()
     }
 
     /// Whether it is to be closed: it stands still in the middle of a request or an answer for longer than `stall_max`,

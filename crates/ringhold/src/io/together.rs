@@ -15,7 +15,7 @@ use arrayvec::ArrayVec;
 use ringhold_node::held::FREE_LEN_MAX;
 use ringhold_node::turn::{READ_LEN, Turn};
 
-use super::connection::Stream;
+use super::connection::{Place, Stream};
 use super::connections::Connections;
 use ring::Ring;
 
@@ -71,12 +71,13 @@ impl Together {
         self.received.clear();
         let Some(ring) = self.ring.as_mut().filter(|_| left > 1) else { return };
         let buffers = self.buffers.chunks_exact_mut(RECEIVED_LEN);
-        let first = ready.iter().take(left).enumerate().zip(buffers);
-        self.received = ring.receive(first.map(|((place, idx), buffer)| {
-            // A number may stand there twice: see `Worker::read`.
-            let is_new = !ready.iter().take(place).any(|before| before == idx);
-            let connection = connections.get(*idx).filter(|one| is_new && one.is_only_read());
-            (connection.map(|connection| connection.stream.descriptor()), buffer)
+        self.received = ring.receive(ready.iter().take(left).zip(buffers).map(|(idx, buffer)| {
+            let socket = connections.get(*idx).filter(|one| one.is_only_read()).map(|connection| {
+                // Once, though its number may stand there twice: see `Worker::read`.
+                connection.place = Place::Received;
+                connection.stream.descriptor()
+            });
+            (socket, buffer)
         }));
     }
 

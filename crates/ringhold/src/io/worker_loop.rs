@@ -24,7 +24,7 @@ use ringhold_node::turn::Turn;
 use ringhold_types::time::{Instant, Now};
 
 use super::accept::AnyListener;
-use super::connection::{Flushed, is_later};
+use super::connection::{Flushed, Place, is_later};
 use super::connections::Connections;
 use super::guests::Everybody;
 use super::inlets::{INLET_FIRST, Inlets};
@@ -276,8 +276,9 @@ impl Worker {
             return self.ready.push_back(idx);
         }
         if let Some(connection) = self.connections.get(idx)
-            && !std::mem::replace(&mut connection.is_queued, true)
+            && connection.place == Place::Out
         {
+            connection.place = Place::Queued;
             self.ready.push_back(idx);
         }
     }
@@ -338,7 +339,7 @@ impl Worker {
         let Some(connection) = self.connections.get(idx) else { return };
         // The number may stand in the queue a second time, from a connection before that is gone: two reads of one
         // connection in a turn would tear its request.
-        if !std::mem::replace(&mut connection.is_queued, false) {
+        if !connection.leave_queue() {
             return;
         }
         if connection.is_abandoned() {

@@ -82,7 +82,7 @@ fn crowd(count: usize) -> (Connections, Vec<UnixStream>) {
         ours.set_nonblocking(true).expect("it is a socket");
         let stream = Stream::Unix(Ours::from_std(ours));
         let mut connection = Connection::new(stream, Session::http(), Instant(0));
-        connection.is_queued = true;
+        connection.place = Place::Queued;
         connections.insert(connection);
         client
     });
@@ -110,7 +110,7 @@ fn what_is_received_with_others_reaches_its_own_connection() {
         together.turn_to_next(&ready, ready.len(), &mut connections);
         let idx = ready.pop_front().expect("there is one");
         let Some(connection) = connections.get(idx) else { continue };
-        if !std::mem::replace(&mut connection.is_queued, false) {
+        if !connection.leave_queue() {
             continue;
         }
         if idx == 0 {
