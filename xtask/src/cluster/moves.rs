@@ -22,8 +22,8 @@ const KEY_LEN: usize = 16;
 const SPEED_MIN: f64 = 200.0;
 /// A `transfer_rate` that no node reaches, in MiB a second.
 const UNLIMITED: u64 = 1 << 20;
-/// That at which clients are watched, in MiB a second.
-const DEFAULT_RATE: u64 = 64;
+/// Those at which clients are watched, in MiB a second: the default, and ever less.
+const WATCHED_RATES: [u64; 3] = [64, 8, 1];
 /// Requests a second while entries move.
 const RATE: u32 = 5000;
 const SLOWER_MAX: f64 = 2.0;
@@ -89,33 +89,30 @@ pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Valu
     let (len, entries) = VALUES[0];
     let mut text = format!(
         "## What clients notice\n\nA fourth node is added to three with {entries} entries of {len} B and gets half as many copies, while 200 clients offer {RATE} requests a second (one in five a write) through one node. \
-         Then it is drained. `transfer_rate` is the default, {DEFAULT_RATE} MiB/s. Nodes and clients share this machine. In the control nothing moves, and another process takes as much new memory as the fourth node did, in as much time. \
-         Medians of {rounds} rounds.\n\n| the fourth node | seconds | p99 idle, ms | p99 meanwhile, ms | meanwhile / idle | must: ≤ {SLOWER_MAX} |\n|---|--:|--:|--:|--:|---|\n"
+         Then it is drained. Each is compared with {} s before it in which nothing moves (*idle*). Nodes and clients share this machine. In the control nothing moves either, and another process takes as much new memory as the fourth node did, in as much time. \
+         Medians of {rounds} rounds.\n\n| `transfer_rate`, MiB/s | the fourth node | seconds | p99 idle, ms | p99 meanwhile, ms | meanwhile / idle | must: ≤ {SLOWER_MAX} |\n|--:|---|--:|--:|--:|--:|---|\n",
+        IDLE.as_secs()
     );
-    let [idle, added_s, added, control, drained_s, drained] = in_rounds(rounds, || {
-        let growth = Growth::new(tool, VALUES[0], DEFAULT_RATE)?;
-        let (idle, ()) = growth.p99_during(|| growth.clock.wait(IDLE))?;
-        let (added, moved) = growth.p99_during(|| growth.grow())?;
-        let took = moved?.took;
-        // Until the nodes have compacted what they gave away.
-        growth.clock.wait(IDLE);
-        let (control, _memory) = growth.p99_during(|| growth.take_memory(took))?;
-        let (drained, drain_took) = growth.p99_during(|| growth.drain())?;
-        Ok([idle, took.as_secs_f64(), added, control, drain_took?.as_secs_f64(), drained])
-    })?;
-    let mut figures = json!({ "idle_ms": idle });
-    let rows = [
-        ("added", &added_s, added),
-        ("drained", &drained_s, drained),
-        ("control", &added_s, control),
-    ];
-    for (what, took, p99) in rows {
-        figures[what] = json!({ "took_s": took, "p99_ms": p99 });
-        let slower: Vec<f64> = p99.iter().zip(&idle).map(|(it, idle)| it / idle).collect();
-        let verdict = if what == "control" { "" } else { verdict(median(&slower) <= SLOWER_MAX) };
-        let [took, idle, p99] = [took, &idle, &p99].map(|all| median(all));
-        let slower = with_spread(&slower, 1);
-        writeln!(text, "| {what} | {took:.1} | {idle:.2} | {p99:.2} | {slower} | {verdict} |")?;
+    let mut figures = json!({});
+    for rate in WATCHED_RATES {
+        let [first, added_s, added, control, second, drained_s, drained] =
+            in_rounds(rounds, || Growth::new(tool, VALUES[0], rate)?.watch())?;
+        let rows = [
+            ("added", &added_s, &first, added),
+            ("drained", &drained_s, &second, drained),
+            ("control", &added_s, &second, control),
+        ];
+        for (what, took, idle, p99) in rows {
+            figures[rate.to_string()][what] =
+                json!({ "took_s": took, "idle_ms": idle, "p99_ms": p99 });
+            let slower: Vec<f64> = p99.iter().zip(idle).map(|(it, idle)| it / idle).collect();
+            let is_met = median(&slower) <= SLOWER_MAX;
+            let verdict = if what == "control" { "" } else { verdict(is_met) };
+            let [took, idle, p99] = [took, idle, &p99].map(|all| median(all));
+            let times = format!("{took:.1} | {idle:.2} | {p99:.2}");
+            let slower = with_spread(&slower, 1);
+            writeln!(text, "| {rate} | {what} | {times} | {slower} | {verdict} |")?;
+        }
     }
     Ok((text + "\n", figures))
 }
@@ -171,6 +168,21 @@ impl<'t> Growth<'t> {
             self.entries as f64 / SLOTS as f64 * cluster.slots_since(idx, "filled")? as f64;
         let bytes = entries * (KEY_LEN + self.value_len) as f64;
         Ok(Moved { entries, took, speeds: [0, 1].map(|who| bytes / (after[who] - before[who])) })
+    }
+
+    /// Has the fourth node come and go beside clients. Their p99 in ms before, the seconds that it takes to come and their p99
+    /// meanwhile; the same in the control; and these three for its going.
+    fn watch(&self) -> anyhow::Result<[f64; 7]> {
+        let idle = || anyhow::Ok(self.p99_during(|| self.clock.wait(IDLE))?.0);
+        let first = idle()?;
+        let (added, moved) = self.p99_during(|| self.grow())?;
+        let took = moved?.took;
+        // Until the nodes have compacted what they gave away.
+        self.clock.wait(IDLE);
+        let (control, _memory) = self.p99_during(|| self.take_memory(took))?;
+        let second = idle()?;
+        let (drained, drain_took) = self.p99_during(|| self.drain())?;
+        Ok([first, took.as_secs_f64(), added, control, second, drain_took?.as_secs_f64(), drained])
     }
 
     /// Drains the fourth node; how long that takes.
