@@ -9,6 +9,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::owners::{Wanted, step, wanted};
 use crate::map::{Config, Map};
+use crate::slots::SlotSet;
 
 /// After so long the goal of a map that has changed is computed anew: the leader may have planned from another state.
 const GOAL_AGE_MAX: Duration = Duration::from_secs(1);
@@ -44,14 +45,16 @@ impl Goal {
         Slot::all().zip(&self.0).map(lacking).filter(|(_, count)| *count > 0)
     }
 
-    /// How many slots are not where they should be in `map`.
-    #[must_use]
-    pub fn left(&self, map: &Map) -> usize {
-        let is_moving = |(slot, wanted): &(Slot, &Wanted)| {
-            let config = map.slot(*slot);
-            !config.filling.is_empty() || step(map, config, wanted).is_some()
-        };
-        Slot::all().zip(&self.0).filter(is_moving).count()
+    /// The slots that are not where they should be in `map`.
+    pub(super) fn moving(&self, map: &Map) -> SlotSet {
+        Slot::all().filter(|&slot| self.is_moving(map, slot)).collect()
+    }
+
+    fn is_moving(&self, map: &Map, slot: Slot) -> bool {
+        let config = map.slot(slot);
+        let is_off =
+            |wanted: &Wanted| !config.filling.is_empty() || step(map, config, wanted).is_some();
+        self.0.get(slot.index()).is_some_and(is_off)
     }
 }
 
@@ -64,7 +67,9 @@ pub struct Progress {
     /// When the goal was computed.
     goal_at: Instant,
     /// The newest map that was seen.
-    idx: MapIdx,
+    map: Map,
+    /// The slots that are not at their goal in it.
+    moving: SlotSet,
     /// Since when a leader is there and has not changed it.
     quiet_since: Instant,
 }
@@ -73,8 +78,9 @@ impl Progress {
     /// Of a map that is known since `now`.
     #[must_use]
     pub fn of(now: Instant, map: &Map) -> Self {
-        let (goal, idx) = (Goal::of(map), map.idx);
-        Self { goal, goal_idx: idx, goal_at: now, idx, quiet_since: now }
+        let goal = Goal::of(map);
+        let moving = goal.moving(map);
+        Self { goal, goal_idx: map.idx, goal_at: now, map: map.clone(), moving, quiet_since: now }
     }
 
     /// What is wanted, as far as it is known.
@@ -85,8 +91,8 @@ impl Progress {
 
     /// How many slots are still to move; 0: it is over. `is_led`: whether a majority of the nodes that decide answers.
     pub fn left(&mut self, now: Instant, map: &Map, is_led: bool) -> usize {
-        if map.idx != self.idx || !is_led {
-            (self.idx, self.quiet_since) = (map.idx, now);
+        if map.idx != self.map.idx || !is_led {
+            self.quiet_since = now;
         }
         // Half way to its goal a slot might be wanted elsewhere. It is on its way until the copy that it leaves is removed.
         let replicas = usize::from(map.settings.replicas);
@@ -94,10 +100,28 @@ impl Progress {
             .configs()
             .any(|(config, _)| !config.filling.is_empty() || config.isr.len() > replicas);
         if self.goal_idx != map.idx && !is_moving && now.since(self.goal_at) >= GOAL_AGE_MAX {
-            (self.goal, self.goal_idx, self.goal_at) = (Goal::of(map), map.idx, now);
+            *self = Self { quiet_since: self.quiet_since, ..Self::of(now, map) };
+        } else {
+            self.follow(map);
         }
         let is_quiet = now.since(self.quiet_since) >= QUIET_MIN;
-        if is_quiet && is_complete(map) { 0 } else { self.goal.left(map) }
+        if is_quiet && is_complete(map) { 0 } else { self.moving.len() }
+    }
+
+    /// Looks at the slots that have changed: a look at all of them keeps a processor from clients for half a millisecond.
+    fn follow(&mut self, map: &Map) {
+        let older = std::mem::replace(&mut self.map, map.clone());
+        if map.nodes != older.nodes {
+            self.moving = self.goal.moving(map);
+            return;
+        }
+        for slot in map.changed_since(&older) {
+            if self.goal.is_moving(map, slot) {
+                self.moving.insert(slot);
+            } else {
+                self.moving.remove(slot);
+            }
+        }
     }
 }
 

@@ -295,6 +295,25 @@ fn a_long_move_is_over_with_its_last_slot() {
 }
 
 #[test]
+fn who_follows_the_changes_of_a_move_counts_as_who_looks_at_all_slots() {
+    let mut led = Led::with_slots(4, 256);
+    let all = [FOUNDER, member(2), member(3), member(4)];
+    let mut progress = Progress::of(led.now, &led.map);
+    let mut counts = BTreeSet::new();
+    for round in 0..40 {
+        if round == 3 {
+            led.apply(Command::DeclareDead { member: member(4), term: Some(TERM) });
+        }
+        let out = led.pass(PERIOD, &all);
+        led.obey(out);
+        let left = progress.left(led.now, &led.map, true);
+        assert_eq!(left, progress.goal().moving(&led.map).len(), "round {round}");
+        counts.insert(left);
+    }
+    assert!(counts.len() > 2, "slots came to rest: {counts:?}");
+}
+
+#[test]
 fn an_operation_is_not_over_before_the_leader_has_begun() {
     let mut led = Led::of(3);
     let all = [FOUNDER, member(2), member(3)];

@@ -18,6 +18,9 @@ use crate::load::{Amounts, MEASURES, Measure, SlotLoad, WINDOWS, add};
 use crate::shard_cell::ShardCell;
 use crate::state::NodeState;
 
+/// Slots whose cost is put into a report between two pauses: some hundredths of a millisecond.
+const COSTS_AT_A_TIME: usize = 512;
+
 const BAD_ORDER: Failure = Failure::text("ERR unrecognized sort metric for ORDERBY.");
 const BAD_LIMIT: Failure =
     Failure::text("ERR Limit has to lie in between 1 and 16384 (maximum number of slots).");
@@ -132,11 +135,15 @@ pub fn load_report<C: Cells>(
         }
     };
     access.read_slowly(read, &mut pause);
-    let settled = node.load.settled(now.instant, &ours, pause);
-    for (slot, rates) in settled.slots {
-        let none = SlotCost { slot, cost: Cost::default(), len: 0 };
-        slots.entry(slot).or_insert(none).cost = cost_of(&rates);
+    let settled = node.load.settled(now.instant, &ours, &mut pause);
+    for some in settled.slots.chunks(COSTS_AT_A_TIME) {
+        pause();
+        for &(slot, ref rates) in some {
+            let none = SlotCost { slot, cost: Cost::default(), len: 0 };
+            slots.entry(slot).or_insert(none).cost = cost_of(rates);
+        }
     }
+    pause();
     LoadReport {
         at_ms: now.unix().as_millis(),
         capacity: node.process.capacity.load(Ordering::Relaxed),

@@ -4,12 +4,14 @@
 //! sample of [`super::Load`], with counts that fade: of [`ROWS`] keys each has a count, and a new key takes the place of the one with the least, and
 //! that count as what it may be too high by. A key with more than 1/[`ROWS`] of the requests that were measured of late is always among them.
 
+use std::collections::BTreeSet;
+
 use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Instant;
 
 use super::WINDOWS;
 
-/// Keys that are kept.
+/// Keys that are kept: a power of two.
 const ROWS: usize = 256;
 /// Longer keys are not looked at, in bytes.
 pub(crate) const KEY_LEN_MAX: usize = 1024;
@@ -32,12 +34,15 @@ pub struct HotKey {
 pub(super) struct HotKeys {
     at: Instant,
     rows: Vec<Row>,
+    /// The [`glance`] of each row's key, and its number.
+    index: BTreeSet<(u64, usize)>,
+    /// A tournament tree (Knuth, "The Art of Computer Programming", volume 3, section 5.4.1), once there are [`ROWS`] rows: node `n` has the number of the
+    /// first row with the least rate under nodes `2n` and `2n + 1`, and row `r` is node `ROWS + r`.
+    least: Vec<usize>,
 }
 
 #[derive(Debug)]
 struct Row {
-    /// [`glance`] of the key.
-    glance: u64,
     namespace: NamespaceId,
     key: Vec<u8>,
     /// A second, unless the rates do not fade: then it is a sum.
@@ -46,7 +51,7 @@ struct Row {
     error: f64,
 }
 
-/// Tells most keys apart at once: what they begin and end with, and their length. Each key that is added is compared with all there are.
+/// Tells most keys apart at once: what they begin and end with, and their length.
 fn glance(key: &[u8]) -> u64 {
     let number = |bytes: [u8; 8]| u64::from_le_bytes(bytes);
     let ends = match (key.first_chunk(), key.last_chunk()) {
@@ -70,25 +75,38 @@ impl HotKeys {
 
     /// Adds so much to what a key has.
     pub(super) fn add(&mut self, (namespace, key): (NamespaceId, &[u8]), rate: f64) {
-        let (glance, mut least) = (glance(key), (0, f64::INFINITY));
-        for (idx, row) in self.rows.iter_mut().enumerate() {
-            if row.glance == glance && row.namespace == namespace && row.key == key {
-                row.rate += rate;
-                return;
-            }
-            if row.rate < least.1 {
-                least = (idx, row.rate);
-            }
+        let mut alike =
+            self.index.range((glance(key), 0)..(glance(key), ROWS)).map(|(_, idx)| *idx);
+        let is_it =
+            |idx: &usize| self.rows[*idx].namespace == namespace && self.rows[*idx].key == key;
+        let idx = alike.find(is_it).unwrap_or_else(|| self.admit(namespace, key));
+        self.rows[idx].rate += rate;
+        if !self.least.is_empty() {
+            (1..=ROWS.ilog2()).for_each(|level| self.play((ROWS + idx) >> level));
+        } else if self.rows.len() == ROWS {
+            self.least = (0..2 * ROWS).map(|node| node % ROWS).collect();
+            (1..ROWS).rev().for_each(|node| self.play(node));
         }
-        if self.rows.len() < ROWS {
-            return self.rows.push(Row { glance, namespace, key: key.into(), rate, error: 0.0 });
+    }
+
+    /// Gives a key a new row, or else the one with the least rate; its number.
+    fn admit(&mut self, namespace: NamespaceId, key: &[u8]) -> usize {
+        let idx = self.least.get(1).copied().unwrap_or(self.rows.len());
+        if let Some(row) = self.rows.get_mut(idx) {
+            self.index.remove(&(glance(&row.key), idx));
+            (row.namespace, row.error) = (namespace, row.rate);
+            key.clone_into(&mut row.key);
+        } else {
+            self.rows.push(Row { namespace, key: key.into(), rate: 0.0, error: 0.0 });
         }
-        let least = &mut self.rows[least.0];
-        (least.glance, least.namespace) = (glance, namespace);
-        least.key.clear();
-        least.key.extend_from_slice(key);
-        least.error = least.rate;
-        least.rate += rate;
+        self.index.insert((glance(key), idx));
+        idx
+    }
+
+    /// Finds the least row of a node of the tree anew. (Fading changes no order.)
+    fn play(&mut self, node: usize) {
+        let (one, other) = (self.least[2 * node], self.least[2 * node + 1]);
+        self.least[node] = if self.rows[other].rate < self.rows[one].rate { other } else { one };
     }
 
     /// What each key certainly has, a second.
@@ -118,6 +136,29 @@ mod tests {
     use ringhold_types::time::Duration;
 
     use super::*;
+
+    #[test]
+    fn a_new_key_takes_the_place_of_the_least_and_a_known_one_keeps_its_own() {
+        let (mut keys, mut prng) = (HotKeys::default(), Prng::new(2));
+        for _ in 0..20_000 {
+            // Many look alike at a glance.
+            let key = format!("begins so {} ends with {}", prng.below(30), prng.below(10));
+            let namespace = NamespaceId(u16::from(prng.chance(1, 2)));
+            let rate = if prng.chance(1, 2) { 1.0 } else { 7.0 };
+            let is_it = |row: &Row| row.namespace == namespace && row.key == key.as_bytes();
+            let rates = || keys.rows.iter().map(|row| row.rate);
+            let least = rates().reduce(f64::min).filter(|_| keys.rows.len() == ROWS);
+            let before = keys.rows.iter().find(|row| is_it(row)).map(|row| row.rate).or(least);
+            keys.add((namespace, key.as_bytes()), rate);
+            let after: Vec<f64> =
+                keys.rows.iter().filter(|row| is_it(row)).map(|row| row.rate).collect();
+            assert_eq!(after, [before.unwrap_or(0.0) + rate]);
+            if prng.chance(1, 100) {
+                keys.fade(keys.at.after(Duration::from_secs(1)));
+            }
+        }
+        assert_eq!((keys.rows.len(), keys.index.len()), (ROWS, ROWS));
+    }
 
     #[test]
     fn a_hot_key_is_found_among_many_and_forgotten_when_it_cools() {

@@ -56,7 +56,7 @@ pub struct Settled {
 impl Load {
     /// What the slots of this node cost, which are `ours`. A slot that it was not asked about before as its own is measured anew from now on. `pause` is called again and again.
     #[must_use]
-    pub fn settled(&self, now: Instant, ours: &SlotSet, pause: impl FnMut()) -> Settled {
+    pub fn settled(&self, now: Instant, ours: &SlotSet, mut pause: impl FnMut()) -> Settled {
         self.note_ours(now, ours);
         let (mut rest, mut elsewhere) = ([0.0; MEASURES], [0.0; MEASURES]);
         // What slots whose long rates are told have of late, together.
@@ -89,8 +89,9 @@ impl Load {
                 }
             }
         };
-        self.each_row(look, pause);
+        self.each_row(look, &mut pause);
         share_doubt(&mut steady);
+        pause();
         let mut long_sum = [0.0; MEASURES];
         steady.iter().for_each(|row| add(&mut long_sum, &row.amounts));
         told.extend(steady.into_iter().map(|Steady { slot, mut amounts, .. }| {
