@@ -89,8 +89,8 @@ pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Valu
     let (len, entries) = VALUES[0];
     let mut text = format!(
         "## What clients notice\n\nA fourth node is added to three with {entries} entries of {len} B and gets half as many copies, while 200 clients offer {RATE} requests a second (one in five a write) through one node. \
-         Then it is drained. Each is compared with {} s before it in which nothing moves (*idle*). Nodes and clients share this machine. In the control nothing moves either, and another process takes as much new memory as the fourth node did, in as much time. \
-         Medians of {rounds} rounds.\n\n| `transfer_rate`, MiB/s | the fourth node | seconds | p99 idle, ms | p99 meanwhile, ms | meanwhile / idle | must: ≤ {SLOWER_MAX} |\n|--:|---|--:|--:|--:|--:|---|\n",
+         Then it is drained. Each is compared with {} s before it in which nothing moves (*idle*). Nodes and clients share this machine. In the control nothing moves either, and another process takes as much new memory as the fourth node did, in as much time; it is compared with the drain's idle time, which follows it. \
+         The longer a move lasts, the less its beginning and its end weigh in a percentile. Medians of {rounds} rounds.\n\n| `transfer_rate`, MiB/s | the fourth node | seconds | p99 idle, ms | p99 meanwhile, ms | meanwhile / idle | must: ≤ {SLOWER_MAX} |\n|--:|---|--:|--:|--:|--:|---|\n",
         IDLE.as_secs()
     );
     let mut figures = json!({});
@@ -170,8 +170,8 @@ impl<'t> Growth<'t> {
         Ok(Moved { entries, took, speeds: [0, 1].map(|who| bytes / (after[who] - before[who])) })
     }
 
-    /// Has the fourth node come and go beside clients. Their p99 in ms before, the seconds that it takes to come and their p99
-    /// meanwhile; the same in the control; and these three for its going.
+    /// Has the fourth node come and go beside clients. In this order: the idle p99, the seconds that it takes to come, the p99
+    /// meanwhile, the p99 of the control, the idle p99 again, the seconds that it takes to go, the p99 meanwhile. Each p99 is in ms.
     fn watch(&self) -> anyhow::Result<[f64; 7]> {
         let idle = || anyhow::Ok(self.p99_during(|| self.clock.wait(IDLE))?.0);
         let first = idle()?;

@@ -36,15 +36,6 @@ impl Goal {
         self.0.get(slot.index()).map_or(&[], |wanted| wanted)
     }
 
-    /// The copies that are still to be made from `map` on: for each slot that lacks some, how many.
-    pub fn missing<'g>(&'g self, map: &'g Map) -> impl Iterator<Item = (Slot, usize)> + 'g {
-        let lacking = |(slot, wanted): (Slot, &Wanted)| {
-            let isr = &map.slot(slot).isr;
-            (slot, wanted.iter().filter(|member| !isr.contains(member)).count())
-        };
-        Slot::all().zip(&self.0).map(lacking).filter(|(_, count)| *count > 0)
-    }
-
     /// The slots that are not where they should be in `map`.
     pub(super) fn moving(&self, map: &Map) -> SlotSet {
         Slot::all().filter(|&slot| self.is_moving(map, slot)).collect()
@@ -83,10 +74,13 @@ impl Progress {
         Self { goal, goal_idx: map.idx, goal_at: now, map: map.clone(), moving, quiet_since: now }
     }
 
-    /// What is wanted, as far as it is known.
-    #[must_use]
-    pub fn goal(&self) -> &Goal {
-        &self.goal
+    /// The copies that are still to be made, by the newest map that was seen: for each slot that lacks some, how many.
+    pub fn missing(&self) -> impl Iterator<Item = (Slot, usize)> {
+        let lacking = |slot: Slot| {
+            let isr = &self.map.slot(slot).isr;
+            (slot, self.goal.owners(slot).iter().filter(|member| !isr.contains(member)).count())
+        };
+        self.moving.iter().map(lacking).filter(|(_, count)| *count > 0)
     }
 
     /// How many slots are still to move; 0: it is over. `is_led`: whether a majority of the nodes that decide answers.
@@ -96,10 +90,10 @@ impl Progress {
         }
         // Half way to its goal a slot might be wanted elsewhere. It is on its way until the copy that it leaves is removed.
         let replicas = usize::from(map.settings.replicas);
-        let is_moving = map
+        let is_half_way = map
             .configs()
             .any(|(config, _)| !config.filling.is_empty() || config.isr.len() > replicas);
-        if self.goal_idx != map.idx && !is_moving && now.since(self.goal_at) >= GOAL_AGE_MAX {
+        if self.goal_idx != map.idx && !is_half_way && now.since(self.goal_at) >= GOAL_AGE_MAX {
             *self = Self { quiet_since: self.quiet_since, ..Self::of(now, map) };
         } else {
             self.follow(map);

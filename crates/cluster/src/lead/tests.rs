@@ -9,7 +9,7 @@ use ringhold_types::node::Weight;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant};
 
-use super::goal::Progress;
+use super::goal::{Goal, Progress};
 use super::{Lead, LeadOut, META_DEAD, Wish};
 use crate::accuser::{Accuser, RIGHT};
 use crate::arbiter::HOLD;
@@ -296,21 +296,28 @@ fn a_long_move_is_over_with_its_last_slot() {
 
 #[test]
 fn who_follows_the_changes_of_a_move_counts_as_who_looks_at_all_slots() {
-    let mut led = Led::with_slots(4, 256);
-    let all = [FOUNDER, member(2), member(3), member(4)];
-    let mut progress = Progress::of(led.now, &led.map);
-    let mut counts = BTreeSet::new();
-    for round in 0..40 {
-        if round == 3 {
-            led.apply(Command::DeclareDead { member: member(4), term: Some(TERM) });
+    for dies_in in 0..5 {
+        let mut led = Led::with_slots(4, 256);
+        let all = [FOUNDER, member(2), member(3), member(4)];
+        let (goal, mut progress) = (Goal::of(&led.map), Progress::of(led.now, &led.map));
+        let mut counts = BTreeSet::new();
+        for round in 0..8 {
+            if round == dies_in {
+                led.apply(Command::DeclareDead { member: member(4), term: Some(TERM) });
+            } else {
+                let out = led.pass(PERIOD, &all);
+                led.obey(out);
+            }
+            let left = progress.left(led.now, &led.map, true);
+            assert_eq!(left, goal.moving(&led.map).len(), "round {round}, a death in {dies_in}");
+            let lacks = |slot: &Slot| {
+                goal.owners(*slot).iter().any(|owner| !led.map.slot(*slot).isr.contains(owner))
+            };
+            assert!(progress.missing().map(|(slot, _)| slot).eq(Slot::all().filter(lacks)));
+            counts.insert(left);
         }
-        let out = led.pass(PERIOD, &all);
-        led.obey(out);
-        let left = progress.left(led.now, &led.map, true);
-        assert_eq!(left, progress.goal().moving(&led.map).len(), "round {round}");
-        counts.insert(left);
+        assert!(counts.len() > 1, "the count has changed");
     }
-    assert!(counts.len() > 2, "slots came to rest: {counts:?}");
 }
 
 #[test]

@@ -11,8 +11,9 @@ use ringhold_types::time::Instant;
 
 use super::WINDOWS;
 
-/// Keys that are kept: a power of two.
+/// Keys that are kept.
 const ROWS: usize = 256;
+const _: () = assert!(ROWS.is_power_of_two(), "the tree of the least is complete");
 /// Longer keys are not looked at, in bytes.
 pub(crate) const KEY_LEN_MAX: usize = 1024;
 
@@ -36,8 +37,8 @@ pub(super) struct HotKeys {
     rows: Vec<Row>,
     /// The [`glance`] of each row's key, and its number.
     index: BTreeSet<(u64, usize)>,
-    /// A tournament tree (Knuth, "The Art of Computer Programming", volume 3, section 5.4.1), once there are [`ROWS`] rows: node `n` has the number of the
-    /// first row with the least rate under nodes `2n` and `2n + 1`, and row `r` is node `ROWS + r`.
+    /// A tournament tree (Knuth, "The Art of Computer Programming", volume 3, section 5.4.1), once there are [`ROWS`] rows: node `n` has the number of a
+    /// row with the least rate under nodes `2n` and `2n + 1`, and row `r` is node `ROWS + r`.
     least: Vec<usize>,
 }
 
@@ -62,7 +63,7 @@ fn glance(key: &[u8]) -> u64 {
 }
 
 impl HotKeys {
-    /// Lets all rates fade up to `now`.
+    /// Lets all rates fade up to `now`; that changes no order among them.
     pub(super) fn fade(&mut self, now: Instant) {
         let past = now.since(self.at).as_secs_f64();
         let left = (-past / WINDOWS[0].as_secs_f64()).exp();
@@ -75,8 +76,8 @@ impl HotKeys {
 
     /// Adds so much to what a key has.
     pub(super) fn add(&mut self, (namespace, key): (NamespaceId, &[u8]), rate: f64) {
-        let mut alike =
-            self.index.range((glance(key), 0)..(glance(key), ROWS)).map(|(_, idx)| *idx);
+        let glance = glance(key);
+        let mut alike = self.index.range((glance, 0)..(glance, ROWS)).map(|(_, idx)| *idx);
         let is_it =
             |idx: &usize| self.rows[*idx].namespace == namespace && self.rows[*idx].key == key;
         let idx = alike.find(is_it).unwrap_or_else(|| self.admit(namespace, key));
@@ -103,7 +104,7 @@ impl HotKeys {
         idx
     }
 
-    /// Finds the least row of a node of the tree anew. (Fading changes no order.)
+    /// Finds the least row of a node of the tree anew.
     fn play(&mut self, node: usize) {
         let (one, other) = (self.least[2 * node], self.least[2 * node + 1]);
         self.least[node] = if self.rows[other].rate < self.rows[one].rate { other } else { one };

@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use ringhold_cluster::lead::goal::Goal;
+use ringhold_cluster::lead::goal::Progress;
 use ringhold_cluster::map::Map;
 use ringhold_node::cells::Access;
 use ringhold_types::slot::{SLOTS, Slot};
@@ -55,11 +55,11 @@ pub(super) struct Moved {
 }
 
 impl Moved {
-    /// Looks at how far `map` is from `goal`.
-    pub(super) fn follow(&mut self, now: Instant, (goal, map): (&Goal, &Map), lens: &SlotLens) {
-        let is_copied = goal.missing(map).next().is_none();
+    /// Looks at how far the slots have come.
+    pub(super) fn follow(&mut self, now: Instant, progress: &Progress, lens: &SlotLens) {
+        let is_copied = progress.missing().next().is_none();
         self.phase = if is_copied { Phase::HandingOver } else { Phase::Copying };
-        if let Some(left) = lens.left(goal, map) {
+        if let Some(left) = lens.left(progress) {
             self.note(now, left);
         }
     }
@@ -114,11 +114,11 @@ impl SlotLens {
         self.own.get(slot.index()).copied().flatten().or(self.mean).unwrap_or(0)
     }
 
-    /// What is still to be copied in `map`; `None`: this node has nothing to judge by.
-    pub(super) fn left(&self, goal: &Goal, map: &Map) -> Option<u64> {
+    /// What is still to be copied; `None`: this node has nothing to judge by.
+    pub(super) fn left(&self, progress: &Progress) -> Option<u64> {
         let len =
             |(slot, count)| self.of(slot).saturating_mul(u64::try_from(count).unwrap_or(u64::MAX));
-        self.mean.map(|_| goal.missing(map).map(len).fold(0, u64::saturating_add))
+        self.mean.map(|_| progress.missing().map(len).fold(0, u64::saturating_add))
     }
 }
 

@@ -345,7 +345,7 @@ impl State {
             }
             let now = self.now().instant;
             let left = progress.left(now, &view.map, is_led());
-            operation.moved.lock().follow(now, (progress.goal(), &view.map), &lens);
+            operation.moved.lock().follow(now, &progress, &lens);
             let done = total.saturating_sub(left);
             operation.slots_done.store(u16::try_from(done).unwrap_or(u16::MAX), Relaxed);
             if left == 0 {

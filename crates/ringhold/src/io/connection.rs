@@ -138,13 +138,13 @@ pub(crate) struct Linger {
 
 /// Where a connection is on its way to be looked at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// Nothing is to be done for it.
+pub(crate) enum Queueing {
+    /// Not in its worker's queue.
     Out,
-    /// In its worker's queue.
+    /// There.
     Queued,
-    /// There, and its bytes were received with those of others ([`super::together`]).
-    Received,
+    /// There, and among those that are received with one call ([`super::together`]).
+    Batched,
 }
 
 /// One client connection.
@@ -169,8 +169,8 @@ pub(crate) struct Connection {
     /// Whether the client was said to have shut its side down: there is an end to be read, however little comes before
     /// it, and it is not told again.
     pub(crate) may_end: bool,
-    /// Whether it is in the queue of connections to look at.
-    pub(crate) place: Place,
+    /// Whether it is in the queue of connections to look at, and how far.
+    pub(crate) queueing: Queueing,
     /// Whether writability was asked for.
     is_waiting_to_write: bool,
     /// Whether the client has shut its side down: nothing more will come.
@@ -208,7 +208,7 @@ impl Connection {
             told_pieces: 0,
             is_readable: true,
             may_end: false,
-            place: Place::Out,
+            queueing: Queueing::Out,
             is_waiting_to_write: false,
             is_read_closed: false,
             active: now,
@@ -220,7 +220,7 @@ impl Connection {
 
     /// Notes that its turn has come; false: it has had it.
     pub(crate) fn leave_queue(&mut self) -> bool {
-        std::mem::replace(&mut self.place, Place::Out) != Place::Out
+        std::mem::replace(&mut self.queueing, Queueing::Out) != Queueing::Out
     }
 
     /// Whether answers wait to be sent.
@@ -244,7 +244,7 @@ impl Connection {
 
     /// Whether there is nothing to do for it but to read what has come.
     pub(crate) fn is_only_read(&self) -> bool {
-        self.place == Place::Queued
+        self.queueing == Queueing::Queued
             && self.is_readable
             && !self.is_blocked()
             && self.session.is_idle()

@@ -15,7 +15,7 @@ use arrayvec::ArrayVec;
 use ringhold_node::held::FREE_LEN_MAX;
 use ringhold_node::turn::{READ_LEN, Turn};
 
-use super::connection::{Place, Stream};
+use super::connection::{Queueing, Stream};
 use super::connections::Connections;
 use ring::Ring;
 
@@ -74,7 +74,7 @@ impl Together {
         self.received = ring.receive(ready.iter().take(left).zip(buffers).map(|(idx, buffer)| {
             let socket = connections.get(*idx).filter(|one| one.is_only_read()).map(|connection| {
                 // Once, though its number may stand there twice: see `Worker::read`.
-                connection.place = Place::Received;
+                connection.queueing = Queueing::Batched;
                 connection.stream.descriptor()
             });
             (socket, buffer)

@@ -24,7 +24,7 @@ use ringhold_node::turn::Turn;
 use ringhold_types::time::{Instant, Now};
 
 use super::accept::AnyListener;
-use super::connection::{Flushed, Place, is_later};
+use super::connection::{Flushed, Queueing, is_later};
 use super::connections::Connections;
 use super::guests::Everybody;
 use super::inlets::{INLET_FIRST, Inlets};
@@ -276,9 +276,9 @@ impl Worker {
             return self.ready.push_back(idx);
         }
         if let Some(connection) = self.connections.get(idx)
-            && connection.place == Place::Out
+            && connection.queueing == Queueing::Out
         {
-            connection.place = Place::Queued;
+            connection.queueing = Queueing::Queued;
             self.ready.push_back(idx);
         }
     }

@@ -82,7 +82,7 @@ fn crowd(count: usize) -> (Connections, Vec<UnixStream>) {
         ours.set_nonblocking(true).expect("it is a socket");
         let stream = Stream::Unix(Ours::from_std(ours));
         let mut connection = Connection::new(stream, Session::http(), Instant(0));
-        connection.place = Place::Queued;
+        connection.queueing = Queueing::Queued;
         connections.insert(connection);
         client
     });
