@@ -125,11 +125,14 @@ impl Node {
             return;
         };
         let map = Arc::clone(self.core().map());
-        if map.cluster_incarnation == 1 {
+        // Voters may have been added before the loss. Who is told that there is a leader only removes the dead: an order that
+        // stood until the next fault would take over beside a cluster that lives.
+        if map.cluster_incarnation > 1 {
+            out.cover("cluster.taken-over");
+        } else if !self.core().is_led(now.instant) {
             self.rescue = Some(gone);
             return self.with_participant(now, MemberInput::TakeOver, out);
         }
-        out.cover("cluster.taken-over");
         let removal = |&member: &Member| {
             let weight = map.node(member.node).map(|it| it.announced.weight).unwrap_or_default();
             let leaving = Command::SetNode { node: member.node, state: NodeState::Leaving, weight };
