@@ -51,12 +51,25 @@ const WARM_PART: usize = 256;
 const COOLED_MAX: usize = 64;
 /// The most chunks of a size that are looked at for such a block.
 const LOOKED_AT: usize = 64;
+/// The most chunks that are looked at at a time for whether they may be huge pages again.
+const MENDED_MAX: usize = 16;
 /// Free chunks that keep their memory.
 const SPARE_WARM_MAX: usize = 1;
 
 /// The allocator; see the module.
 #[derive(Debug, Default)]
 pub struct BlockAllocator;
+
+/// What a chunk of segments or whole pages is to have behind it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pages {
+    /// A huge page.
+    Huge,
+    /// Small ones, until it is full: what is given back of a huge one would come back with the next.
+    Small,
+    /// The same, and it has given some back since [`Blocks::mend`] looked at it.
+    Losing,
+}
 
 /// One huge page's blocks.
 #[derive(Clone, Copy, Debug)]
@@ -69,8 +82,7 @@ struct Chunk {
     class: usize,
     /// Of a spare chunk: whether it keeps its memory.
     is_warm: bool,
-    /// Whether huge pages are not wanted for it, or no longer: what is given back of one would come back with the next.
-    is_split: bool,
+    pages: Pages,
     /// Neighbours in the list of the class, or in that of the spare chunks; each number is one more than a chunk's.
     before: usize,
     after: usize,
@@ -83,7 +95,7 @@ impl Chunk {
         free_count: 0,
         class: 0,
         is_warm: false,
-        is_split: false,
+        pages: Pages::Huge,
         before: 0,
         after: 0,
     };
@@ -109,6 +121,8 @@ struct Blocks {
     /// Bytes of free blocks that keep their memory, and the least that they were since [`cool`] looked.
     warm: usize,
     warm_least: usize,
+    /// The chunk that [`Blocks::mend`] has looked at last.
+    mended_last: usize,
     ahead: Ahead,
     chunks: [Chunk; CHUNKS_MAX],
 }
@@ -162,6 +176,7 @@ impl Blocks {
         spare_warm: 0,
         warm: 0,
         warm_least: 0,
+        mended_last: 0,
         ahead: Ahead::NONE,
         chunks: [Chunk::EMPTY; CHUNKS_MAX],
     };
@@ -176,6 +191,28 @@ impl Blocks {
             self.start_chunk(class)?;
         }
         Some(self.take_of(self.heads[class] - 1))
+    }
+
+    /// Asks for huge pages for some of the chunks in small ones that are full and have lost no memory since they were looked at last:
+    /// that takes no more memory. The system puts them together in its own time (`khugepaged`). Else a node that has once given
+    /// entries away would keep small pages for good.
+    fn mend(&mut self) {
+        // Advice would wait for the thread that makes chunks ready.
+        if self.ahead.is_growing() {
+            return;
+        }
+        for _ in 0..self.used.min(MENDED_MAX) {
+            self.mended_last = (self.mended_last + 1) % self.used;
+            let chunk = &mut self.chunks[self.mended_last];
+            match chunk.pages {
+                Pages::Losing => chunk.pages = Pages::Small,
+                Pages::Small if chunk.free_count == 0 && is_huge(size_of_class(chunk.class)) => {
+                    chunk.pages = Pages::Huge;
+                    system::prefer_huge(self.base + self.mended_last * CHUNK_LEN, CHUNK_LEN, true);
+                }
+                Pages::Small | Pages::Huge => {}
+            }
+        }
     }
 
     /// The address of a block of a chunk that has free ones: one with memory behind it, if there is one.
@@ -205,7 +242,7 @@ impl Blocks {
     fn warm_chunk(&self) -> Option<usize> {
         let is_warm = |number: &usize| {
             let chunk = &self.chunks[*number];
-            let is_whole = is_huge(size_of_class(chunk.class)) && !chunk.is_split;
+            let is_whole = is_huge(size_of_class(chunk.class)) && chunk.pages == Pages::Huge;
             !is_whole && chunk.free.iter().zip(&chunk.cold).any(|(free, cold)| free & !cold != 0)
         };
         let first = |head: &usize| head.checked_sub(1);
@@ -239,7 +276,8 @@ impl Blocks {
     /// Notes that a chunk loses memory in its middle; whether huge pages were wanted for it until now.
     fn split_chunk(&mut self, number: usize) -> bool {
         let chunk = &mut self.chunks[number];
-        is_huge(size_of_class(chunk.class)) && !std::mem::replace(&mut chunk.is_split, true)
+        let before = std::mem::replace(&mut chunk.pages, Pages::Losing);
+        is_huge(size_of_class(chunk.class)) && before == Pages::Huge
     }
 
     /// Takes a block back, which is cold if its memory went already. The chunk that is in no list any more, if it was the
@@ -308,8 +346,9 @@ impl Blocks {
         let cold = if is_warm { [0; WORDS] } else { all };
         let is_split = ready.is_none()
             && (is_first || !will_be_full(number, EXPECTED.load(Ordering::Relaxed)));
+        let pages = if is_split { Pages::Small } else { Pages::Huge };
         self.chunks[number] =
-            Chunk { free: all, cold, free_count: count, class, is_split, ..Chunk::EMPTY };
+            Chunk { free: all, cold, free_count: count, class, pages, ..Chunk::EMPTY };
         // Advice would wait for the thread that makes the next one ready.
         if ready.is_none() {
             system::prefer_huge(start, CHUNK_LEN, is_huge(size) && !is_split);
@@ -426,10 +465,11 @@ fn put_back(mut all: MutexGuard<'_, Blocks>, address: usize, is_cold: bool) {
     }
 }
 
-/// Gives the memory of free blocks back that nobody asked for since the last call; to be called every now and then.
+/// Gives the memory of free blocks back that nobody asked for since the last call, and mends chunks; to be called every now and then.
 pub(crate) fn cool() {
     ahead::cool(&BLOCKS);
     let mut all = blocks();
+    all.mend();
     let mut idle = all.warm_least;
     all.warm_least = all.warm;
     for _ in 0..COOLED_MAX {

@@ -47,7 +47,7 @@ impl Ahead {
         Some(self.ready[self.count])
     }
 
-    fn is_growing(&self) -> bool {
+    pub(super) fn is_growing(&self) -> bool {
         self.asked >= ASKED_MIN || self.was_growing
     }
 }

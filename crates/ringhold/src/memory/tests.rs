@@ -283,3 +283,50 @@ fn memory_is_there_before_it_is_written_while_the_engine_grows_and_goes_when_tha
     assert!(!is_present(waiting) && is_present(taken));
     assert_eq!(fill(), waiting, "it is a spare one");
 }
+
+/// Whether huge pages are asked for at `address` (`hg` among the flags of `proc_pid_smaps(5)`).
+#[cfg(target_os = "linux")]
+fn wants_huge(address: usize) -> bool {
+    let maps = std::fs::read_to_string("/proc/self/smaps").expect("the kernel tells");
+    let has_it = |line: &str| {
+        let (start, end) = line.split_once(' ')?.0.split_once('-')?;
+        let [start, end] = [start, end].map(|digits| usize::from_str_radix(digits, 16).ok());
+        Some((start?..end?).contains(&address))
+    };
+    let mut lines = maps.lines().skip_while(|line| has_it(line) != Some(true));
+    let flags = lines.find_map(|line| line.strip_prefix("VmFlags:")).expect("it is mapped");
+    flags.split(' ').any(|flag| flag == "hg")
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_chunk_that_has_lost_memory_is_a_huge_page_again_once_it_stays_full() {
+    use super::{Pages, lock};
+
+    static OWN: Mutex<Blocks> = Mutex::new(Blocks::NONE);
+    let mut all = lock(&OWN);
+    let has_huge_pages = std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists();
+    let class = class_of(LARGEST).expect("it is a size of blocks");
+    let last = (0..CHUNK_LEN / LARGEST).fold(0, |_, _| all.take(class).expect("room"));
+    let is_mended = |all: &mut Blocks| {
+        all.mend();
+        let is_huge = all.chunks[0].pages == Pages::Huge;
+        assert_eq!(wants_huge(last), has_huge_pages && is_huge);
+        is_huge
+    };
+    assert!(is_mended(&mut all), "the first one of a size is, too");
+
+    // As when more is freed than free blocks keep.
+    let lose = |all: &mut Blocks| {
+        all.split_chunk(0);
+        system::prefer_huge(all.base, CHUNK_LEN, false);
+        assert_eq!(all.give(last, true), None);
+    };
+    lose(&mut all);
+    assert!(!(0..3).any(|_| is_mended(&mut all)), "the system would fill what was given back");
+    assert_eq!(all.take(class), Some(last));
+    lose(&mut all);
+    assert_eq!(all.take(class), Some(last));
+    assert!(!is_mended(&mut all), "it may lose more");
+    assert!(is_mended(&mut all));
+}
