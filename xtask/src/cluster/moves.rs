@@ -29,6 +29,8 @@ const RATE: u32 = 5000;
 const SLOWER_MAX: f64 = 2.0;
 /// How long clients are watched while nothing moves.
 const IDLE: Duration = Duration::from_secs(8);
+/// The row that compares the drain with the idle time just before it, which has what the join left behind. It is given no verdict.
+const BY_LATER_IDLE: &str = "drained, by the later idle";
 /// A segment of the nodes' engines, in bytes.
 const SEGMENT_LEN: usize = 32 << 10;
 /// More bytes than a move takes in all nodes and in the kernel.
@@ -89,7 +91,7 @@ pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Valu
     let (len, entries) = VALUES[0];
     let mut text = format!(
         "## What clients notice\n\nA fourth node is added to three with {entries} entries of {len} B and gets half as many copies, while 200 clients offer {RATE} requests a second (one in five a write) through one node. \
-         Then it is drained. Each is compared with {} s before it in which nothing moves (*idle*). Nodes and clients share this machine. In the control nothing moves either, and another process takes as much new memory as the fourth node did, in as much time; it is compared with the drain's idle time, which follows it. \
+         Then it is drained. All is compared with {} s before the join in which nothing moves (*idle*), the drain also with as many just before it. Nodes and clients share this machine. In the control nothing moves either, and another process takes as much new memory as the fourth node did, in as much time. \
          The longer a move lasts, the less its beginning and its end weigh in a percentile. Medians of {rounds} rounds.\n\n| `transfer_rate`, MiB/s | the fourth node | seconds | p99 idle, ms | p99 meanwhile, ms | meanwhile / idle | must: ≤ {SLOWER_MAX} |\n|--:|---|--:|--:|--:|--:|---|\n",
         IDLE.as_secs()
     );
@@ -99,15 +101,17 @@ pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Valu
             in_rounds(rounds, || Growth::new(tool, VALUES[0], rate)?.watch())?;
         let rows = [
             ("added", &added_s, &first, added),
-            ("drained", &drained_s, &second, drained),
-            ("control", &added_s, &second, control),
+            ("drained", &drained_s, &first, drained.clone()),
+            (BY_LATER_IDLE, &drained_s, &second, drained),
+            ("control", &added_s, &first, control),
         ];
         for (what, took, idle, p99) in rows {
             figures[rate.to_string()][what] =
                 json!({ "took_s": took, "idle_ms": idle, "p99_ms": p99 });
             let slower: Vec<f64> = p99.iter().zip(idle).map(|(it, idle)| it / idle).collect();
             let is_met = median(&slower) <= SLOWER_MAX;
-            let verdict = if what == "control" { "" } else { verdict(is_met) };
+            let verdict =
+                if ["control", BY_LATER_IDLE].contains(&what) { "" } else { verdict(is_met) };
             let [took, idle, p99] = [took, idle, &p99].map(|all| median(all));
             let times = format!("{took:.1} | {idle:.2} | {p99:.2}");
             let slower = with_spread(&slower, 1);
