@@ -171,6 +171,7 @@ fn hears(peers: &mut Peers, frame: &[u8]) -> bool {
             }
             PeerOut::Send { connection, .. }
             | PeerOut::SlotsOpen { connection, .. }
+            | PeerOut::RequestsOpen { connection, .. }
             | PeerOut::Called { connection, .. }
             | PeerOut::OtherVersion { connection, .. } => {
                 assert_eq!(connection, CONNECTION);

@@ -118,6 +118,11 @@ pub enum Input<'a> {
         /// Who.
         from: Member,
     },
+    /// The same of a connection of [`Output::RequestsOpen`]. It shows that the link is not cut; unlike what is said about slots it clears no suspicion.
+    HeardRequests {
+        /// Who.
+        from: Member,
+    },
     /// What was to be written is on the disk.
     Persisted,
     /// The shards want this sent.
@@ -176,6 +181,14 @@ pub enum Output {
     /// All that comes on this connection is messages about slots, from now on. Whoever has the shards may take it, read them
     /// ([`crate::peers::messages_in`], [`receive`]) in place of [`Input::Received`], and tell [`Input::Heard`]. That it has ended is still to be told.
     SlotsOpen {
+        /// Its number.
+        connection: u64,
+        /// Who is there.
+        from: Member,
+    },
+    /// All that comes on this connection is frames of [`crate::forward`], from now on. Once all that was wanted before is done anybody may read
+    /// them, in place of [`Input::Received`] and [`Output::Request`], and tell [`Input::HeardRequests`]. That it has ended is still to be told.
+    RequestsOpen {
         /// Its number.
         connection: u64,
         /// Who is there.
@@ -381,6 +394,7 @@ impl Participant {
                 self.peers.heard(now.instant, from);
                 self.with_core(now, CoreInput::Heard { from }, shards, out);
             }
+            Input::HeardRequests { from } => self.peers.heard(now.instant, from),
             Input::Persisted => self.with_core(now, CoreInput::Persisted, shards, out),
             Input::Operate { command } => {
                 self.with_core(now, CoreInput::Operate { command }, shards, out);
@@ -530,6 +544,9 @@ impl Participant {
                 }
                 PeerOut::SlotsOpen { connection, from } => {
                     out.push(Output::SlotsOpen { connection, from });
+                }
+                PeerOut::RequestsOpen { connection, from } => {
+                    out.push(Output::RequestsOpen { connection, from });
                 }
                 PeerOut::Refused { member } => {
                     self.with_core(now, CoreInput::Refused { member }, shards, out);

@@ -201,6 +201,13 @@ pub enum PeerOut {
         /// Who is there.
         from: Member,
     },
+    /// All that comes on this connection, from now on, is frames of [`crate::forward`].
+    RequestsOpen {
+        /// Its number.
+        connection: u64,
+        /// Who is there.
+        from: Member,
+    },
     /// The process of a member is gone.
     Refused {
         /// The member.
@@ -732,9 +739,11 @@ impl Peers {
             self.end_older(accepted, to, out);
         }
         self.accepted.insert(connection, Some(accepted));
-        if let Accepted { from: Sender::Member(from), lane: Lane::Data } = accepted {
-            out.push(PeerOut::SlotsOpen { connection, from });
-        }
+        out.extend(match (hello.lane, hello.from) {
+            (Lane::Data, Some(from)) => Some(PeerOut::SlotsOpen { connection, from }),
+            (Lane::Requests, Some(from)) => Some(PeerOut::RequestsOpen { connection, from }),
+            _ => None,
+        });
         Ok(())
     }
 

@@ -23,7 +23,7 @@ use ringhold_node::peers::{Channel, Frames, Lane};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 
-use crate::cluster::{Inlet, Outlet};
+use crate::cluster::Outlet;
 use crate::io::mailbox::{Mail, Mailbox};
 
 /// A shard keeps memory for so many messages.
@@ -280,16 +280,16 @@ impl Post {
         released.extract_if(.., |it| is_its(it)).collect()
     }
 
-    /// Has one of the workers read a connection from now on.
+    /// Has one of the workers read the connection that is in `letter` from now on.
     /// Those of different numbers have different ones, as long as there are any.
-    pub(crate) fn lend(&self, number: usize, inlet: Inlet) {
+    pub(crate) fn lend(&self, number: usize, letter: Mail) {
         // Behind them is the control plane.
         let workers =
             self.workers.get().and_then(|all| all.split_last()).map_or(&[][..], |it| it.1);
         let idx = number.checked_rem(workers.len());
-        // Without a worker it ends, and is opened anew.
+        // Without a worker the cluster's thread reads it, or the one that is opened in its place.
         if let Some(worker) = idx.and_then(|idx| workers.get(idx)) {
-            worker.put(Mail::Inlet(Box::new(inlet)));
+            worker.put(letter);
         }
     }
 
@@ -313,13 +313,17 @@ impl Post {
         self.channels.write().retain(|_, outlet| outlet.lock().is_open());
     }
 
-    /// A frame about a client's request has come from `from`; for the cluster's thread.
+    /// A frame about a client's request has come from `from`.
     pub(crate) fn request_came(&self, from: Member, frame: Vec<u8>) {
-        let workers = self.workers.get().map_or(&[][..], |workers| workers);
-        let worker = forward::worker_for(from, &frame, workers.len().saturating_sub(1));
-        if let Some(worker) = worker.and_then(|worker| workers.get(worker)) {
+        if let Some(worker) = self.mailbox_for(from, &frame) {
             worker.put(Mail::Request { from, frame });
         }
+    }
+
+    /// Who is to have such a frame.
+    pub(crate) fn mailbox_for(&self, from: Member, frame: &[u8]) -> Option<&Arc<Mailbox>> {
+        let workers = self.workers.get()?;
+        workers.get(forward::worker_for(from, frame, workers.len().saturating_sub(1))?)
     }
 
     /// These frames were never sent, and will not be.

@@ -27,7 +27,7 @@ const INPUT_KEPT_MAX: usize = 256 << 10;
 const USER_TIMEOUT: Duration = Duration::from_secs(2);
 /// What the kernel keeps of a connection at either end, in bytes. Left to itself it is megabytes, which a busy node takes long
 /// to read, and what clients write waits behind them. It is enough for 250 MB a second where an answer takes a millisecond.
-const KERNEL_LEN: usize = 256 * 1024;
+pub(super) const KERNEL_LEN: usize = 256 * 1024;
 /// A connection on which nothing comes for so long is tried, so that those of hosts that vanished do not stay.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
@@ -173,7 +173,11 @@ impl Connection {
                 let is_all = len < scratch.len() && !self.is_ending;
                 Ok(if is_all { Came::All } else { Came::Some })
             }
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(Came::All),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                // If an end was told, it was that of one that had this one's token before.
+                self.is_ending = false;
+                Ok(Came::All)
+            }
             Err(error) if error.kind() == io::ErrorKind::Interrupted => Ok(Came::Some),
             Err(error) => Err(error),
         }

@@ -1,6 +1,9 @@
 //! The sockets between this node and others: the listener, and a [`Connection`] for each number that the node's
 //! [`Participant`](ringhold_node::member::Participant) knows.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
@@ -9,7 +12,7 @@ use std::time::Duration;
 
 use mio::event::Event;
 use mio::net::{TcpListener, TcpStream};
-use mio::{Interest, Registry, Token};
+use mio::{Interest, Registry, Token, Waker};
 use parking_lot::Mutex;
 use ringhold_node::secret::{Handshake, Secret, Unproven};
 use ringhold_types::id::Member;
@@ -19,6 +22,7 @@ use ringhold_types::time::Instant;
 use super::connection::{Came, Connection, Dial, READ_LEN, Stage, outcome_of};
 use super::inlet::{Inlet, Lent};
 use super::outlet::Outlet;
+use super::request_inlet::{LentRequests, RequestInlet};
 use crate::node::random_bytes;
 
 /// The token of the bell; that of the listener follows, then the numbers of connections.
@@ -56,8 +60,10 @@ pub(super) struct Connections {
     registry: Registry,
     secret: Secret,
     all: BTreeMap<u64, Connection>,
-    /// Those that workers read.
+    /// Those about slots that workers read.
     lent: BTreeMap<u64, Lent>,
+    /// Those of requests that workers read.
+    lent_requests: BTreeMap<u64, LentRequests>,
     accepted_next: u64,
     accepted: usize,
     /// Who has to be open, or to have said something, until when.
@@ -90,6 +96,7 @@ impl Connections {
             secret,
             all: BTreeMap::new(),
             lent: BTreeMap::new(),
+            lent_requests: BTreeMap::new(),
             accepted_next: ACCEPTED_FROM,
             accepted: 0,
             deadlines: BTreeSet::new(),
@@ -105,7 +112,7 @@ impl Connections {
 
     /// Whether there is no connection.
     pub(super) fn is_empty(&self) -> bool {
-        self.all.is_empty() && self.lent.is_empty()
+        self.all.is_empty() && self.lent.is_empty() && self.lent_requests.is_empty()
     }
 
     /// Whether some have more to read than was read in their turn.
@@ -178,7 +185,9 @@ impl Connections {
 
     /// Closes a connection; what was sent before is on its way.
     pub(super) fn close(&mut self, connection: u64) {
-        if self.lent.remove(&connection).is_some() {
+        if self.lent.remove(&connection).is_some()
+            || self.lent_requests.remove(&connection).is_some()
+        {
             self.accepted -= 1;
         }
         let Some(mut found) = self.all.remove(&connection) else { return };
@@ -320,6 +329,25 @@ impl Connections {
     /// Gives a connection on which a member tells this one of slots to who reads it from now on; `None`: it is gone. It counts as open until
     /// that ends.
     pub(super) fn lend(&mut self, connection: u64, between: (Member, Member)) -> Option<Inlet> {
+        let (inlet, lent) = Inlet::new(self.part_with(connection)?, between);
+        self.lent.insert(connection, lent);
+        Some(inlet)
+    }
+
+    /// The same of one on which `from` sends requests and answers. When that is dropped `bell` is rung, for [`Connections::resume_left`].
+    pub(super) fn lend_requests(
+        &mut self,
+        connection: u64,
+        from: Member,
+        bell: Arc<Waker>,
+    ) -> Option<RequestInlet> {
+        let (inlet, lent) = RequestInlet::new(self.part_with(connection)?, from, bell);
+        self.lent_requests.insert(connection, lent);
+        Some(inlet)
+    }
+
+    /// A connection that this thread is told nothing of any more.
+    fn part_with(&mut self, connection: u64) -> Option<Connection> {
         let mut found = self.all.remove(&connection)?;
         self.readable.remove(&connection);
         self.unflushed.remove(&connection);
@@ -330,9 +358,43 @@ impl Connections {
             self.lose(connection, Change::Closed);
             return None;
         }
-        let (inlet, lent) = Inlet::new(found, between);
-        self.lent.insert(connection, lent);
-        Some(inlet)
+        Some(found)
+    }
+
+    /// Goes on with the connections of requests that their workers have left: one that has ended is found so.
+    pub(super) fn resume_left(&mut self) {
+        let left: Vec<_> = self.lent_requests.extract_if(.., |_, lent| lent.is_left()).collect();
+        for (connection, lent) in left {
+            let Some(mut found) = lent.take_back() else { continue };
+            let interest = Interest::READABLE | Interest::WRITABLE;
+            let registered =
+                self.registry.register(&mut found.stream, token_of(connection), interest);
+            self.all.insert(connection, found);
+            self.readable.insert(connection);
+            if registered.is_err() {
+                self.lose(connection, Change::Closed);
+            }
+        }
+    }
+
+    /// Hands the requests and answers of `from` to `take` that have arrived, and that their worker has not come to yet.
+    pub(super) fn read_rest(&mut self, from: Member, mut take: impl FnMut(Member, &[u8])) {
+        for lent in self.lent_requests.values().filter(|lent| lent.from() == from) {
+            lent.read(&mut self.scratch, &mut take);
+        }
+    }
+
+    /// As [`Connections::close`]; if a worker reads requests there, `take` gets those that it has not come to yet.
+    pub(super) fn read_rest_and_close(&mut self, connection: u64, take: impl FnMut(Member, &[u8])) {
+        if let Some(lent) = self.lent_requests.get(&connection) {
+            lent.read(&mut self.scratch, take);
+        }
+        self.close(connection);
+    }
+
+    /// Who has sent requests or answers since the last call, on connections that are lent.
+    pub(super) fn heard_requests(&self) -> Vec<Member> {
+        self.lent_requests.values().filter_map(LentRequests::heard).collect()
     }
 
     /// Who has told of slots since the last call, on connections that are lent.

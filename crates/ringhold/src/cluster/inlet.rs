@@ -17,7 +17,23 @@ use ringhold_types::id::Member;
 use super::connection::{Connection, READ_LEN, next_frame};
 use super::outlet::{HEAD_LEN, Outlet};
 
-/// A connection that a worker reads.
+/// A connection that a worker's event loop is told of.
+pub(crate) trait Watched {
+    /// Has the kernel tell when something comes.
+    ///
+    /// # Errors
+    ///
+    /// It refuses to, or the connection is gone.
+    fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()>;
+
+    /// The other side has ended it: there is the rest to be read, and its end, of which the kernel tells no more.
+    fn note_end(&mut self);
+
+    /// Whether it was closed by another thread, of which the kernel tells nothing.
+    fn is_gone(&self) -> bool;
+}
+
+/// A connection about slots that a worker reads.
 #[derive(Debug)]
 pub(crate) struct Inlet {
     connection: Connection,
@@ -64,6 +80,16 @@ pub(crate) struct Basin {
     pub(crate) messages: Vec<Message>,
 }
 
+impl Basin {
+    /// Room for one read, which no message shares.
+    pub(crate) fn scratch(&mut self) -> &mut [u8] {
+        if Arc::get_mut(&mut self.buffer).is_none_or(|buffer| buffer.len() < READ_LEN) {
+            self.buffer = Arc::new(vec![0; READ_LEN]);
+        }
+        Arc::make_mut(&mut self.buffer).as_mut_slice()
+    }
+}
+
 /// What a read brought.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
@@ -73,6 +99,21 @@ pub(crate) enum Flow {
     More,
     /// All that will ever come.
     End,
+}
+
+impl Watched for Inlet {
+    fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        registry.register(&mut self.connection.stream, token, Interest::READABLE)
+    }
+
+    fn note_end(&mut self) {
+        self.connection.is_ending = true;
+    }
+
+    fn is_gone(&self) -> bool {
+        // It is shut by others, and closed only here.
+        false
+    }
 }
 
 impl Inlet {
@@ -95,28 +136,10 @@ impl Inlet {
         self.to
     }
 
-    /// The other side has ended it: there is the rest to be read, and its end, of which the kernel tells no more.
-    pub(crate) fn note_end(&mut self) {
-        self.connection.is_ending = true;
-    }
-
-    /// Has the kernel tell when something comes.
-    ///
-    /// # Errors
-    ///
-    /// It refuses to.
-    pub(crate) fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
-        registry.register(&mut self.connection.stream, token, Interest::READABLE)
-    }
-
     /// Reads once, and puts the messages that are whole into `basin`.
     pub(crate) fn read(&mut self, basin: &mut Basin) -> Flow {
         basin.messages.clear();
-        if Arc::get_mut(&mut basin.buffer).is_none_or(|buffer| buffer.len() < READ_LEN) {
-            basin.buffer = Arc::new(vec![0; READ_LEN]);
-        }
-        let Some(buffer) = Arc::get_mut(&mut basin.buffer) else { return Flow::End };
-        let len = match self.connection.stream.read(buffer) {
+        let len = match self.connection.stream.read(basin.scratch()) {
             Ok(0) => return Flow::End,
             Ok(len) => len,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Flow::Dry,

@@ -29,6 +29,7 @@ use super::notice::Notice;
 use super::shards::MemberShards;
 use super::surveyor::Surveyor;
 use crate::clock::Clock;
+use crate::io::mailbox::Mail;
 use crate::shared::Shared;
 
 /// How often the machine is told of the time.
@@ -91,6 +92,8 @@ pub(super) struct MemberLoop {
     wanted: Vec<Output>,
     /// Connections to members that workers may use, once all that was wanted before is done.
     opened: Vec<(Member, Lane, u64)>,
+    /// Connections of requests that workers may read then.
+    requests_opened: Vec<(u64, Member)>,
     may_follow: bool,
     reach: Reach,
     /// Since when no majority of the nodes that decide answers.
@@ -143,6 +146,7 @@ impl MemberLoop {
             next_transfer: Instant(u64::MAX),
             wanted: Vec::new(),
             opened: Vec::new(),
+            requests_opened: Vec::new(),
             may_follow: begin.may_follow,
             reach: Reach::Unknown,
             undecided_since: None,
@@ -190,6 +194,7 @@ impl MemberLoop {
             self.allowance.note_late(now.instant.since(due), pace);
         }
         events.iter().for_each(|event| self.connections.on_event(event));
+        self.connections.resume_left();
         self.connections.accept(now.instant);
         self.tell_changes(now);
         let (participant, shards) = (&mut self.participant, &mut self.shards);
@@ -245,6 +250,10 @@ impl MemberLoop {
         self.connections.tick(now.instant);
         for from in self.connections.heard() {
             self.step(now, Input::Heard { from });
+        }
+        for from in self.connections.heard_requests() {
+            self.forwarded_until = now.instant.after(FORWARDED_LASTS);
+            self.step(now, Input::HeardRequests { from });
         }
         for address in self.connections.strangers() {
             self.shared.board.note(now.instant, Notice::WrongSecret { address });
@@ -386,6 +395,12 @@ impl MemberLoop {
                 self.shared.shards.post.open_channel((to, lane), outlet);
             }
         }
+        for (connection, from) in self.requests_opened.drain(..) {
+            let bell = Arc::clone(&self.bell);
+            if let Some(inlet) = self.connections.lend_requests(connection, from, bell) {
+                self.shared.shards.post.lend(from.node.0 as usize, Mail::RequestInlet(inlet));
+            }
+        }
         Ok(())
     }
 
@@ -414,6 +429,7 @@ impl MemberLoop {
 
     fn carry_out_one(&mut self, now: Now, output: Output) -> Result<(), MembershipEnd> {
         let post = &self.shared.shards.post;
+        let hand_on = |from, frame: &[u8]| post.request_came(from, frame.to_vec());
         match output {
             Output::Connect { connection, address } => match address.parse() {
                 Ok(address) => self.dial(now, connection, Some(address)),
@@ -429,7 +445,12 @@ impl MemberLoop {
                 self.opened.push((to, lane, connection));
             }
             Output::SlotsOpen { connection, from } => self.lend(connection, from),
-            Output::Close { connection } => self.connections.close(connection),
+            Output::RequestsOpen { connection, from } => {
+                self.requests_opened.push((connection, from));
+            }
+            Output::Close { connection } => {
+                self.connections.read_rest_and_close(connection, hand_on);
+            }
             Output::Write { write } => match &self.writer {
                 Some(writer) => writer.write(write),
                 None => self.step(now, Input::Persisted),
@@ -439,7 +460,11 @@ impl MemberLoop {
                 post.request_came(from, frame);
             }
             Output::Unsent { frames, .. } => post.requests_unsent(&frames),
-            Output::Lost { to } => post.requests_lost(to),
+            Output::Lost { to } => {
+                // An answer that has arrived is not lost for the worker being late.
+                self.connections.read_rest(to, hand_on);
+                post.requests_lost(to);
+            }
             Output::Called { connection, call } if self.may_follow => {
                 let peers = call.peers.iter().map(ToString::to_string).collect();
                 if self.shards.forsake() {
@@ -480,7 +505,7 @@ impl MemberLoop {
         let is_ending = self.shared.node.process.is_draining.load(Ordering::Relaxed);
         let me = self.participant.core().me().filter(|_| !is_ending);
         if let Some(inlet) = me.and_then(|me| self.connections.lend(connection, (from, me))) {
-            self.shared.shards.post.lend(self.lends, inlet);
+            self.shared.shards.post.lend(self.lends, Mail::Inlet(Box::new(inlet)));
             self.lends += 1;
         }
     }

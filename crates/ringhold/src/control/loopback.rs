@@ -169,7 +169,7 @@ impl Loopback {
                 Mail::Unsent { ticket } => self.tell(ticket, Session::unsent),
                 Mail::Lost { to } => self.tell_all(|session| session.lost(to)),
                 // Workers read those.
-                Mail::Inlet(_) => {}
+                Mail::Inlet(_) | Mail::RequestInlet(_) => {}
                 #[cfg(test)]
                 Mail::Hang(_) => {}
                 Mail::Retry | Mail::CloseListeners | Mail::Drain => self.tell_all(|_| true),

@@ -10,7 +10,7 @@ use ringhold_types::id::Member;
 use tokio::sync::Notify;
 
 use super::worker_loop::MAILBOX;
-use crate::cluster::Inlet;
+use crate::cluster::{Inlet, RequestInlet};
 
 /// A letter to a worker.
 #[derive(Debug)]
@@ -25,6 +25,8 @@ pub(crate) enum Mail {
     Retry,
     /// What another member tells of slots is to be read here.
     Inlet(Box<Inlet>),
+    /// So are its requests and answers.
+    RequestInlet(RequestInlet),
     /// Another member sent a frame of `ringhold_node::forward`.
     Request {
         /// Who.
@@ -106,6 +108,13 @@ impl Mailbox {
         if is_first {
             // A worker whose bell cannot be rung reads its mail with its next tick.
             drop(self.bell.ring());
+        }
+    }
+
+    /// Leaves a letter for oneself, behind those of others: [`Mailbox::take`] is to follow.
+    pub(crate) fn put_own(&self, mail: Mail) {
+        if let Some(waiting) = &mut *self.letters.lock() {
+            waiting.push(mail);
         }
     }
 

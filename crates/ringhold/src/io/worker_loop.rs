@@ -89,7 +89,7 @@ pub(crate) struct Worker {
     pub(super) idx: usize,
     pub(super) poll: Poll,
     pub(super) shared: Arc<Shared>,
-    mailbox: Arc<Mailbox>,
+    pub(super) mailbox: Arc<Mailbox>,
     pub(super) control: Control,
     /// None any more once the node stops.
     pub(super) listeners: Vec<(AnyListener, Speaks)>,
@@ -98,7 +98,7 @@ pub(crate) struct Worker {
     pub(super) connections: Connections,
     /// The requests of other members.
     pub(super) guests: Guests,
-    /// What other members tell of slots.
+    /// Where other members speak.
     pub(super) inlets: Inlets,
     pub(super) ready: VecDeque<usize>,
     pub(super) turn: Turn,
@@ -254,7 +254,7 @@ impl Worker {
             if event.token() == MAILBOX {
                 self.read_mail(now);
             } else if token >= INLET_FIRST {
-                self.inlets.on_event(token - INLET_FIRST, event);
+                self.inlets.on_event(event);
             } else if token < self.token_first {
                 self.accept(token - 1, now);
             } else {
@@ -287,7 +287,7 @@ impl Worker {
         Token(idx + self.token_first)
     }
 
-    fn read_mail(&mut self, now: Now) {
+    pub(super) fn read_mail(&mut self, now: Now) {
         for mail in self.mailbox.take() {
             match mail {
                 Mail::CloseListeners => self.close_listeners(now),
@@ -295,6 +295,7 @@ impl Worker {
                 Mail::Released(released) => self.release(released),
                 Mail::Retry => self.look_at_waiting(),
                 Mail::Inlet(inlet) => self.take_inlet(*inlet),
+                Mail::RequestInlet(inlet) => self.take_request_inlet(inlet),
                 Mail::Request { from, frame } => self.take_request(from, &frame, now),
                 Mail::Unsent { ticket } => self.was_not_sent(ticket),
                 Mail::Lost { to } => self.lose(to),
@@ -519,8 +520,7 @@ impl Worker {
     fn drain(&mut self, now: Now) {
         self.close_listeners(now);
         self.is_draining = true;
-        // Whoever speaks there says it again to the cluster's thread.
-        self.inlets = Inlets::default();
+        self.inlets.end_slots();
         // Who waits for the end of a pause is answered before the end of the node.
         self.shared.node.clients.unpause();
         // Each is looked at once more: what the kernel holds for it is still answered, then it is closed.

@@ -297,7 +297,9 @@ impl Node {
                 }
                 MemberOutput::Send { connection, frame } => out.send(conn(connection), frame),
                 // Whoever sends and reads does so through this thread.
-                MemberOutput::ChannelOpen { .. } | MemberOutput::SlotsOpen { .. } => {}
+                MemberOutput::ChannelOpen { .. }
+                | MemberOutput::SlotsOpen { .. }
+                | MemberOutput::RequestsOpen { .. } => {}
                 MemberOutput::Close { connection } => out.push(Output::Close(conn(connection))),
                 MemberOutput::Write { write } => {
                     self.syncs += 1;

@@ -108,7 +108,9 @@ impl Net {
                 }
                 PeerOut::Request { frame, .. } => self.requests[from].push(frame),
                 // All that is told here takes this way anyway.
-                PeerOut::ChannelOpen { .. } | PeerOut::SlotsOpen { .. } => {}
+                PeerOut::ChannelOpen { .. }
+                | PeerOut::SlotsOpen { .. }
+                | PeerOut::RequestsOpen { .. } => {}
                 PeerOut::Lost { .. } => self.lost[from] += 1,
                 PeerOut::Unsent { frames, .. } => self.unsent.extend(frames),
                 PeerOut::Control { .. } | PeerOut::Reopened { .. } => {}
