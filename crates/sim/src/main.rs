@@ -32,7 +32,7 @@ const SEEDS_PER_PROGRESS: u64 = 500;
 #[expect(clippy::struct_excessive_bools, reason = "flags")]
 struct Args {
     /// The system to run
-    #[arg(long, default_value = "register")]
+    #[arg(long, default_value = "cluster")]
     system: String,
     /// List the systems
     #[arg(long)]
@@ -52,6 +52,9 @@ struct Args {
     /// Run each seed twice and compare everything that happened
     #[arg(long)]
     twice: bool,
+    /// Print the system, seed and trace digest of each run, to compare two builds
+    #[arg(long)]
+    digests: bool,
     /// Print everything that happens
     #[arg(long)]
     trace: bool,
@@ -303,6 +306,9 @@ fn run_next(
         // What is said of a seed stands together.
         let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
         report.trace.iter().for_each(|line| println!("{line}"));
+        if args.digests {
+            println!("digest {} {seed} {:016x}", entry.name, report.digest.0);
+        }
         if !is_like {
             totals.unlike += 1;
             println!("seed {seed}: the second run was another");
