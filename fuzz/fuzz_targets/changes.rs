@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringhold_node::exercise::changes;
+use ringhold_node::fuzzing::changes;
 
 fuzz_target!(|data: &[u8]| {
     let _taken = changes(data);

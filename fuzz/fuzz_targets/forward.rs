@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringhold_node::exercise::forwarded;
+use ringhold_node::fuzzing::forwarded;
 
 fuzz_target!(|data: &[u8]| {
     let _taken = forwarded(data);

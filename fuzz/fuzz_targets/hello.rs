@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringhold_node::exercise::greeting;
+use ringhold_node::fuzzing::greeting;
 
 fuzz_target!(|data: &[u8]| {
     let _taken = greeting(data);

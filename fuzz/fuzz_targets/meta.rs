@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringhold_cluster::meta::exercise::exercise;
+use ringhold_cluster::meta::fuzzing::exercise;
 
 fuzz_target!(|data: &[u8]| {
     let _stepped = exercise(data);

@@ -2,7 +2,7 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use ringhold_cluster::meta::exercise::exercise_file;
+use ringhold_cluster::meta::fuzzing::exercise_file;
 
 fuzz_target!(|data: &[u8]| {
     let _is_read = exercise_file(data);

@@ -6,7 +6,7 @@
 use libfuzzer_sys::fuzz_target;
 use ringhold_wire::resp::decode::{DecodeError, Decoded, Decoder, Limits, limits};
 use ringhold_wire::resp::inline::words;
-use ringhold_wire::resp::repeat::Repeat;
+use ringhold_wire::resp::prefix_cache::Repeat;
 use ringhold_wire::resp::table::find;
 
 const LIMITS: Limits = limits(1 << 16);

@@ -8,9 +8,8 @@
 //! It does not oscillate: nothing is concluded before the slots that were moved have been measured anew where they are, a slot that was moved stays for a while, and it
 //! begins at a higher level than it stops at.
 
-pub mod record;
+pub mod planner;
 pub mod report;
-pub mod scales;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,13 +18,13 @@ use ringhold_types::id::{MapIdx, Member, NodeId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
-use crate::command::Command;
-use crate::lead::goal::is_complete;
+use crate::leader::target::is_complete;
 use crate::map::Map;
-use crate::slots::SlotSet;
-use record::{Balancing, Cause, Decision, Level, Means, Outcome};
+use crate::map::balancing::{Balancing, Cause, Decision, Level, Means, Outcome};
+use crate::map::command::Command;
+use crate::map::slot_set::SlotSet;
+use planner::Scales;
 use report::LoadReport;
-use scales::Scales;
 
 /// How often members tell their load.
 pub const REPORT_EVERY: Duration = Duration::from_secs(2);
@@ -260,7 +259,7 @@ impl Map {
 
 /// Whether every slot has its copies, and those that the balancer placed are where it wants them.
 fn is_at_rest(map: &Map) -> bool {
-    let is_placed = |of: &record::Override| {
+    let is_placed = |of: &crate::map::balancing::Override| {
         let wanted = of.owners.first().and_then(|node| map.taker(*node));
         wanted.is_none() || of.slots.iter().all(|slot| map.slot(slot).primary == wanted)
     };

@@ -5,23 +5,12 @@
 //! proposed or answered. The rules are those of docs/design/replication.md; a section number in these docs is one of
 //! that text. This crate knows nothing of how values are stored and of who asked for them.
 
-pub mod accuser;
-pub mod arbiter;
 pub mod balancer;
 pub mod codec;
-pub mod command;
-pub mod control;
-pub mod effect;
-pub mod health;
-pub mod heartbeat;
-pub mod lead;
+pub mod control_message;
+pub mod failover;
+pub mod leader;
 pub mod map;
-pub mod marks;
-pub mod message;
 pub mod meta;
-pub mod mutants;
-pub mod node;
 pub mod replication;
-pub mod sharing;
-pub mod slots;
-pub mod view;
+pub mod testing;

@@ -7,7 +7,13 @@
 //! Invariants, of every slot: no member twice in `isr`, none in `isr` and `filling`; `ver` ≤ `idx`; a primary that serves
 //! is in `isr`. Epoch, generation and ver never decrease; within one log a slot's configurations of equal ver are equal.
 
+pub mod balancing;
+pub mod command;
+pub mod health;
+pub mod node;
+pub mod slot_set;
 mod table;
+pub mod view;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +23,10 @@ use ringhold_types::id::{Epoch, Generation, Incarnation, MapIdx, Member, Namespa
 use ringhold_types::limits::{DATABASES, NAMESPACES_MAX, NODES_MAX, REPLICAS_MAX};
 use ringhold_types::slot::{SLOTS, Slot};
 
-use crate::balancer::record::Balancing;
 use crate::codec::{Decode, Encode, Malformed, Reader, encode_list, encoded_enum, encoded_struct};
-use crate::node::{Announcement, NodeName, NodeRecord, NodeState};
-use crate::slots::SlotSet;
+use crate::map::balancing::Balancing;
+use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
+use crate::map::slot_set::SlotSet;
 use table::Table;
 
 /// The most members of an in-sync set: the copies that are kept, and those that take their places while slots move.

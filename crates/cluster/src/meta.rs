@@ -26,14 +26,14 @@
 pub mod check;
 pub mod disk;
 pub mod entry;
+pub mod error;
 #[cfg(any(test, fuzzing))]
-pub mod exercise;
-pub mod follow;
+pub mod fuzzing;
 pub mod membership;
 pub mod message;
+pub mod observers;
 pub mod output;
 mod ready;
-pub mod refused;
 mod requests;
 pub mod store;
 #[cfg(test)]
@@ -51,9 +51,9 @@ use ringhold_types::prng::Prng;
 use self::check::{Verdict, Violation};
 use self::disk::{Recovered, Saved};
 use self::entry::{LogEntry, SavedMap};
-use self::follow::{History, Since};
 use self::membership::{Membership, RaftId};
 use self::message::MetaMessage;
+use self::observers::{History, Since};
 use self::output::MetaOut;
 use self::ready::Pending;
 use self::store::Store;
@@ -70,7 +70,7 @@ pub const TICK_MS: u64 = 10;
 pub const ENTRY_LEN_MAX: usize = 1 << 20;
 /// Where a message with entries is cut, in bytes; one entry always goes.
 pub const APPEND_LEN_MAX: usize = 1 << 20;
-/// The bytes that a leader proposes beyond what is committed; above it proposals are refused as [`refused::ProposeError::Busy`].
+/// The bytes that a leader proposes beyond what is committed; above it proposals are refused as [`error::ProposeError::Busy`].
 pub const UNCOMMITTED_LEN_MAX: usize = 16 << 20;
 /// Messages with entries to one follower that are not acknowledged; above it the leader waits.
 pub const INFLIGHT_MAX: usize = 256;

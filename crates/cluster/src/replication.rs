@@ -21,16 +21,18 @@
 //! only a primary has followers, transfers and waiting replies.
 
 mod admission;
-mod agenda;
 mod backup;
-pub mod loans;
-pub mod pace;
+pub mod effect_buffer;
+mod eviction;
+pub mod hot_key_leases;
+mod log;
+pub mod message;
 mod primary;
 mod propose;
 mod queue;
-mod removal;
 mod replica;
-mod tail;
+mod scheduler;
+pub mod slow_backups;
 mod transfer;
 
 #[cfg(test)]
@@ -45,18 +47,18 @@ use ringhold_types::prefetch::{prefetch, prefetch_lines};
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant};
 
-use crate::effect::{EffectBuffer, EffectBytes};
+use crate::map::slot_set::SlotSet;
+use crate::map::view::View;
 use crate::map::{FILLING_MAX, ISR_MAX, Map};
-use crate::message::{Body, Message, Position, Stamp};
-use crate::mutants::{Rule, without};
-use crate::slots::SlotSet;
-use crate::view::View;
-use agenda::{Agenda, Next, Set};
-use loans::Loans;
-use pace::Paces;
+use crate::replication::effect_buffer::{EffectBuffer, EffectBytes};
+use crate::replication::message::{Body, Message, Position, Stamp};
+use crate::testing::mutants::{Rule, without};
+use hot_key_leases::Loans;
+use log::Spares;
 use replica::{Needs, Replica};
 pub use replica::{Phase, Role};
-use tail::Spares;
+use scheduler::{Agenda, Next, Set};
+use slow_backups::Paces;
 
 /// Unanswered operations are sent again after this.
 pub const RESEND_AFTER: Duration = Duration::from_millis(60);

@@ -10,16 +10,16 @@
 //! bytes are off by more where a few requests have most of them.
 
 mod hot;
+mod hot_key_hints;
 mod keys;
+mod long_term;
 mod session;
-mod settled;
-mod spread;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ringhold_cluster::slots::SlotSet;
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_store::hash::HashSeed;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
@@ -28,11 +28,11 @@ use ringhold_types::time::{Duration, Instant};
 pub use hot::HotKey;
 use hot::HotKeys;
 pub(crate) use hot::KEY_LEN_MAX;
+use hot_key_hints::Spread;
 pub(crate) use keys::Keys;
+use long_term::Mark;
+pub use long_term::Settled;
 pub(crate) use session::{Plan, Told, Tracking};
-use settled::Mark;
-pub use settled::Settled;
-use spread::Spread;
 
 /// What is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

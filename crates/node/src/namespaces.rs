@@ -13,7 +13,7 @@ use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::database;
 
-use crate::cells::{Cells, with_room};
+use crate::shard::access::{Cells, with_room};
 
 /// The most bytes of a namespace's name.
 pub const NAME_LEN_MAX: usize = 64;
@@ -275,9 +275,9 @@ pub fn drop_from<C: Cells>(cells: &C, id: NamespaceId) {
 
 #[cfg(test)]
 mod tests {
-    use ringhold_cluster::command::Command;
+    use ringhold_cluster::map::command::Command;
+    use ringhold_cluster::map::node::{Announcement, NodeName};
     use ringhold_cluster::map::{ClusterId, Founding, Settings};
-    use ringhold_cluster::node::{Announcement, NodeName};
     use ringhold_types::id::MapIdx;
     use ringhold_types::slot::SLOTS;
 

@@ -1,7 +1,10 @@
 //! A client connection's protocol state: what was agreed, and what was received but not executed.
 
 pub mod http;
+pub mod large_value;
+pub(crate) mod partial;
 pub(crate) mod queue;
+pub(crate) mod reply_queue;
 pub mod resp;
 pub(crate) mod waiting;
 
@@ -13,16 +16,16 @@ use ringhold_types::time::{Instant, Now};
 use ringhold_wire::http::decode::Decoder as HttpDecoder;
 use ringhold_wire::resp::decode::Decoder as RespDecoder;
 
-use crate::backlog::Backlog;
-pub use crate::backlog::Progress;
-use crate::cells::{Access, Cells};
-use crate::clients::{ClientRecord, Input};
-use crate::execute::{crowded, forget_watched, http as execute_http, too_slow};
-use crate::held::{FREE_LEN_MAX, Held, Waiting};
-use crate::incoming::{Body, Incoming};
+use crate::buffer_budget::{FREE_LEN_MAX, Held, Waiting};
+use crate::client_registry::{ClientRecord, Input};
+use crate::commands::{crowded, forget_watched, http as execute_http, too_slow};
 use crate::output::Output;
 use crate::session::http::HttpSession;
+use crate::session::large_value::{Body, Incoming};
+use crate::session::reply_queue::Backlog;
+pub use crate::session::reply_queue::Progress;
 use crate::session::resp::{Replies, RespSession};
+use crate::shard::access::{Access, Cells};
 use crate::state::NodeState;
 
 /// What becomes of a connection once its answers have left.

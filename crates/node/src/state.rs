@@ -3,18 +3,18 @@
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
-use ringhold_cluster::view::View;
+use ringhold_cluster::map::view::View;
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::CommandId;
 
 use crate::auth::Passwords;
-use crate::clients::Clients;
-use crate::content_types::ContentTypes;
-use crate::held::Held;
+use crate::buffer_budget::Held;
+use crate::client_registry::Clients;
 use crate::load::Load;
 use crate::namespaces::Namespaces;
+use crate::shard::content_types::ContentTypes;
 use crate::stats::Stats;
 
 /// The node as its sessions see it.

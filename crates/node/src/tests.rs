@@ -7,7 +7,7 @@ mod versions;
 use std::cell::{Ref, RefCell, RefMut};
 use std::sync::Arc;
 
-use ringhold_cluster::view::View;
+use ringhold_cluster::map::view::View;
 use ringhold_store::budget::{Budget, EngineConfig, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_store::large::Coming;
@@ -15,16 +15,16 @@ use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::{Instant, Now};
 
 use crate::auth::Passwords;
-use crate::cells::Cells;
-use crate::clients::{ClientRecord, Clients};
-use crate::forward::Length;
-use crate::held::{FREE_LEN_MAX, HELD_LEN_MAX, Held};
+use crate::buffer_budget::{FREE_LEN_MAX, HELD_LEN_MAX, Held};
+use crate::client_registry::{ClientRecord, Clients};
+use crate::dispatch::{Sessions, Turn};
+use crate::forward_frame::Length;
 use crate::load::Load;
 use crate::session::Session;
-use crate::shard_cell::ShardCell;
+use crate::shard::ShardCell;
+use crate::shard::access::Cells;
 use crate::state::{Disabled, Newest, NodeState, Process, Tunables, http_fields};
 use crate::stats::{Calls, Counter, Stats};
-use crate::turn::{Sessions, Turn};
 
 /// Cells behind no lock: a double use panics.
 pub(crate) struct Bare(Vec<RefCell<ShardCell>>);

@@ -26,16 +26,16 @@
 
 extern crate alloc;
 
+mod augmenting_paths;
 pub mod error;
-mod exchange;
 pub mod hashes;
 pub mod node;
 pub mod owners;
 pub mod placement;
 pub mod plan;
 pub mod points;
+mod quota;
 pub mod ring;
 pub mod route;
-mod share;
 #[cfg(test)]
 mod tests;

@@ -18,8 +18,8 @@
 //! in `copies`, `primaries` and `exchange`. Slots with overrides may break the clauses on zones and shares. Left out: the load of slots, which is the balancer's; it speaks through [`Override`].
 
 mod copies;
-mod open;
 mod primaries;
+mod unfilled;
 
 use alloc::vec::Vec;
 
@@ -30,7 +30,7 @@ use crate::error::RingError;
 use crate::node::{self, Candidates, Node};
 use crate::owners::{NodeIdx, Owners};
 use crate::points::{Points, position, run_len};
-use crate::share::{self, Rounding, Share};
+use crate::quota::{self, Rounding, Share};
 
 use copies::Copies;
 use primaries::Primaries;
@@ -267,7 +267,7 @@ impl<'a> Task<'a> {
             pinned += pins.len() as u64;
         }
         let total = slots * candidates.replicas as u64 - pinned;
-        let (shares, is_full) = share::of_copies(candidates, slots);
+        let (shares, is_full) = quota::of_copies(candidates, slots);
         let least = |(&max, &is_full)| if is_full && pinned == 0 { max } else { 0 };
         let zone_min: Vec<u64> = zone_max.iter().zip(&is_full).map(least).collect();
         let rounding = Rounding {
@@ -287,7 +287,7 @@ impl<'a> Task<'a> {
     /// The primaries there are, and how many at least must change.
     fn primaries(&self, present: &[Owners]) -> (Primaries, u64) {
         let (candidates, slots) = (self.candidates, self.slots());
-        let shares = share::of_primaries(candidates, slots);
+        let shares = quota::of_primaries(candidates, slots);
         let mut held = alloc::vec![0; candidates.len()];
         let (mut pinned, mut lost, mut new) = (0, 0, 0);
         for (slot, pins) in self.pins.iter().enumerate() {

@@ -4,8 +4,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringhold_node::cells::{Access, with_room};
-use ringhold_node::shard_cell::{Key, ShardCell};
+use ringhold_node::shard::access::{Access, with_room};
+use ringhold_node::shard::{Key, ShardCell};
 use ringhold_store::budget::{Budget, ConfigError, EngineConfig, Geometry};
 use ringhold_store::entry::{
     Decision, KIND_BYTES, Lookup, Outcome, Put, UpdateError, Value, ValueRef,

@@ -1,31 +1,31 @@
 //! A client of a cluster, or of one node.
 //!
 //! [`Client`] asks the node that has a key, and any other one if that cannot be reached: every node answers for every key. It learns of changes of the cluster as they
-//! happen. What it decides is in `ringhold_node::client`; here are the connections.
+//! happen. What it decides is in `ringhold_node::client_policy`; here are the connections.
 
-mod answer;
 mod builder;
-mod changes;
 mod cluster;
 mod codec;
+mod connection;
+mod endpoint;
 mod error;
 mod events;
-mod fill;
+mod get_or_load;
 mod http;
 mod incr;
+mod invalidation;
 mod keys;
-mod lane;
-mod link;
+mod limiter;
 mod local;
 mod map;
 mod near;
-mod pipe;
-mod reply;
+mod oneshot;
+mod pool;
 mod request;
 mod resp;
+mod response;
 mod servers;
 mod set;
-mod turns;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -36,7 +36,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use ringhold_node::client::{Budget, Call, Effect, Heard, Next, Spread, Table, Writing};
+use ringhold_node::client_policy::{Budget, Call, Effect, Heard, Next, Spread, Table, Writing};
 use ringhold_ring::owners::NodeIdx;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
@@ -48,7 +48,7 @@ pub use cluster::{ClusterStatus, NodeStatus, Operation, Progress, Removal};
 pub use codec::{Codec, Coded, Json};
 pub use error::{ClientError, Problem, Tried};
 pub use events::{ClusterEvent, Events};
-pub use fill::{GetOrLoad, LoadError};
+pub use get_or_load::{GetOrLoad, LoadError};
 pub use incr::Incr;
 pub use keys::{Entry, Keys};
 pub use near::NearStats;
@@ -56,17 +56,17 @@ pub use servers::{HashFunc, Servers};
 pub use set::{Always, Conditional, Set};
 
 use crate::clock::{Moment, boot_time};
-use crate::control::Local;
+use crate::http::Local;
 use crate::node::random_u64;
-use answer::Answer;
-use fill::Flights;
-use lane::Sent;
-use link::Link;
+use connection::Broken;
+use endpoint::Link;
+use get_or_load::Flights;
+use limiter::Turns;
 use near::Near;
-use pipe::Broken;
-use reply::Event;
+use oneshot::Event;
+use pool::Sent;
 use request::{Ask, Request};
-use turns::Turns;
+use response::Answer;
 
 /// The path of the keys of the default namespace.
 const KEYS: &str = "/v1/keys/";

@@ -1,33 +1,23 @@
 //! What makes this process a member of a cluster: one thread with the sockets to other nodes, and the state machine that
-//! decides ([`ringhold_node::member`]).
+//! decides ([`ringhold_node::membership`]).
 //!
 //! A process that was not told whom to join founds a cluster of its own, and is ready at once. One that joins learns the map
 //! first, since its tables need the cluster's seed, and serves once the map has it.
 //!
 //! The peer listener is never shared between processes: whoever has the port is the node.
 
-mod allowance;
-mod board;
-mod call;
-mod connection;
-mod connections;
+mod bootstrap;
 mod decisions;
+mod describe;
 mod disk;
 mod events;
-mod founder;
-mod foyer;
-mod inlet;
-mod join;
 mod leave;
+mod load_reporter;
 mod member_loop;
-mod names;
 mod notice;
-mod outlet;
-mod request_inlet;
 mod shards;
-mod snapshot;
-mod surveyor;
-mod way;
+mod status;
+mod transfer_throttle;
 
 use std::fmt;
 use std::io;
@@ -39,42 +29,42 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use mio::Waker;
+use ringhold_cluster::map::node::{Addresses, Announcement, NodeName, NodeRecord};
 use ringhold_cluster::map::{ClusterId, Founding, Settings as ClusterSettings};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::Recovered;
-use ringhold_cluster::node::{Addresses, Announcement, NodeName, NodeRecord};
-use ringhold_node::core::Identity;
-use ringhold_node::member::{Origin, Participant};
-use ringhold_node::secret::{Secret, TooShort};
+use ringhold_node::membership::controller::Identity;
+use ringhold_node::membership::handshake::{Secret, TooShort};
+use ringhold_node::membership::{Origin, Participant};
 use ringhold_types::node::Weight;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Instant;
 
-pub(crate) use board::{Board, Keepers};
-pub use board::{Membership, MembershipEnd, OtherVersion};
+pub(crate) use crate::peer::replication_reader::{Basin, Flow, Inlet, Watched};
+pub(crate) use crate::peer::request_reader::RequestInlet;
+pub(crate) use crate::peer::writer::Outlet;
+pub use bootstrap::join::Unreachable;
 pub(crate) use decisions::{amount, decision_json, number as level_number, words};
+pub use describe::{ClusterSnapshot, NodeSnapshot};
+pub(crate) use describe::{SlotsOf, settings_json, state_name};
 pub use disk::DataDirError;
 pub(crate) use events::{Piece, map_event};
-pub(crate) use inlet::{Basin, Flow, Inlet, Watched};
-pub use join::Unreachable;
 pub(crate) use leave::{hand_over, say_farewell};
 pub use notice::Notice;
-pub(crate) use outlet::Outlet;
-pub(crate) use request_inlet::RequestInlet;
 pub(crate) use shards::{MemberShards, Stepper};
-pub use snapshot::{ClusterSnapshot, NodeSnapshot};
-pub(crate) use snapshot::{SlotsOf, settings_json, state_name};
+pub(crate) use status::{Board, Keepers};
+pub use status::{Membership, MembershipEnd, OtherVersion};
 
 use crate::clock::Clock;
 use crate::node::{Doors, random_u64};
+use crate::peer::connections::DIALLED_FROM;
 use crate::settings::{BrokenLog, Duty, ListenAddress, Settings};
 use crate::shared::Shared;
-use connections::DIALLED_FROM;
+use bootstrap::join::Found;
+use bootstrap::listener::Doorkeeper;
+use bootstrap::{Here, Way, is_known_place, random_u128};
 use disk::{DataDir, Log};
-use foyer::Doorkeeper;
-use join::Found;
 use member_loop::{Begin, MemberLoop};
-use way::{Here, Way, is_known_place, random_u128};
 
 /// How long a start may take until the node is a member.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -324,7 +314,7 @@ impl Entry {
         let seed = self.found.as_ref().and_then(|found| found.seeds.first().copied());
         let reachable = |address: SocketAddr| match address.ip().is_unspecified() {
             false => Ok(address.to_string()),
-            true => join::own_address(seed)
+            true => bootstrap::join::own_address(seed)
                 .map(|ip| SocketAddr::new(ip, address.port()).to_string())
                 .map_err(ClusterError::NoAddress),
         };
@@ -333,7 +323,7 @@ impl Entry {
                 ListenAddress::Tcp(address) => Some(*address),
                 ListenAddress::Unix(_) => None,
             });
-            let tcp = tcp.take(ringhold_cluster::node::ADDRESSES_MAX);
+            let tcp = tcp.take(ringhold_cluster::map::node::ADDRESSES_MAX);
             tcp.map(|address| reachable(address).map(Arc::from))
                 .collect::<Result<_, _>>()
                 .map(Addresses)

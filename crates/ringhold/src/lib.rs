@@ -37,17 +37,17 @@ mod cache;
 pub mod client;
 mod clock;
 mod cluster;
-mod control;
-mod io;
+mod http;
 mod locks;
 pub mod memory;
 mod node;
-mod post;
+mod peer;
 mod process;
-mod pulse;
 pub mod settings;
 mod shards;
 mod shared;
+mod watchdog;
+mod worker;
 
 pub use cache::{Cache, CacheError};
 pub use client::{Client, ClientError, LoadError};
@@ -55,7 +55,7 @@ pub use cluster::{
     ClusterError, ClusterSnapshot, DataDirError, Membership, MembershipEnd, NodeSnapshot, Notice,
     OtherVersion, Unreachable,
 };
-pub use io::listen::ListenError;
 pub use node::{Node, NodeBuilder, StartError};
-pub use ringhold_cluster::health::SlotCounts;
+pub use ringhold_cluster::map::health::SlotCounts;
 pub use ringhold_types::entry::Version;
+pub use worker::listen::ListenError;

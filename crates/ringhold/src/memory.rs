@@ -16,7 +16,7 @@
 //!
 //! The idea is that of slabs: J. Bonwick, "The Slab Allocator", USENIX Summer 1994.
 
-mod ahead;
+mod prefault;
 #[cfg(test)]
 mod tests;
 
@@ -24,7 +24,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use ahead::Ahead;
+use prefault::Ahead;
 
 /// Blocks are multiples of this, in bytes: the page of most machines. Where pages are longer a block could not be given back
 /// without its neighbours, and all memory is the system allocator's.
@@ -137,7 +137,7 @@ static EXPECTED: AtomicUsize = AtomicUsize::new(0);
 /// called several times a second: it starts the thread of [`ahead`] when that is first needed.
 pub(crate) fn expect(bytes: u64) {
     EXPECTED.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
-    ahead::start();
+    prefault::start();
 }
 
 /// Whether chunk `number` of an engine of `expected` bytes will surely be full.
@@ -467,7 +467,7 @@ fn put_back(mut all: MutexGuard<'_, Blocks>, address: usize, is_cold: bool) {
 
 /// Gives the memory of free blocks back that nobody asked for since the last call, and mends chunks; to be called every now and then.
 pub(crate) fn cool() {
-    ahead::cool(&BLOCKS);
+    prefault::cool(&BLOCKS);
     let mut all = blocks();
     all.mend();
     let mut idle = all.warm_least;

@@ -16,8 +16,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ringhold_cluster::map::Settings as Cluster;
-use ringhold_cluster::node::{ADDRESS_LEN_MAX, NodeName};
-use ringhold_node::held::HELD_LEN_MAX;
+use ringhold_cluster::map::node::{ADDRESS_LEN_MAX, NodeName};
+use ringhold_node::buffer_budget::HELD_LEN_MAX;
 use ringhold_node::state::Disabled;
 use ringhold_types::limits::{REPLICAS_MAX, VALUE_LEN_CEILING, VALUE_LEN_DEFAULT, ZONE_LEN_MAX};
 use ringhold_types::node::Weight;

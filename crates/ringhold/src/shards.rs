@@ -1,6 +1,6 @@
 //! The locks: the node's [`ShardCell`]s, each behind a reader-writer lock.
 //!
-//! Locks of several shards are taken in ascending order only; see `ringhold_node::cells`.
+//! Locks of several shards are taken in ascending order only; see `ringhold_node::shard::access`.
 
 #[cfg(test)]
 mod tests;
@@ -8,16 +8,16 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringhold_cluster::view::View;
-use ringhold_node::cells::Cells;
-use ringhold_node::forward::Length;
-use ringhold_node::shard_cell::ShardCell;
+use ringhold_cluster::map::view::View;
+use ringhold_node::forward_frame::Length;
+use ringhold_node::shard::ShardCell;
+use ringhold_node::shard::access::Cells;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 
 use crate::clock::Clock;
 use crate::locks::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-use crate::post::Post;
+use crate::peer::outbox::Post;
 
 /// A lock on cache lines of its own, so that two shards never share one.
 #[repr(align(128))]

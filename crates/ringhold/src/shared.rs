@@ -7,9 +7,9 @@ use ringhold_node::state::NodeState;
 use ringhold_node::stats::Counter;
 
 use crate::cluster::Board;
-use crate::pulse::Pulses;
 use crate::settings::{Drain, IoUring};
 use crate::shards::Shards;
+use crate::watchdog::Pulses;
 
 /// What every worker can reach.
 #[derive(Debug)]

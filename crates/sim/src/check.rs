@@ -11,10 +11,10 @@
 //!
 //! An operation on several keys is an act on each of them; that those of one slot happen together is checked by [`atomic`].
 
-pub mod acts;
 pub mod atomic;
+pub mod near_cache;
 pub mod order;
-pub mod recalled;
+pub mod per_key;
 pub mod relaxed;
 pub mod search;
 
@@ -25,7 +25,7 @@ mod tests;
 
 use core::fmt::Write;
 
-use crate::check::acts::{KeyHistory, Timed};
+use crate::check::per_key::{KeyHistory, Timed};
 use crate::check::search::Verdict;
 use crate::history::History;
 
@@ -52,9 +52,9 @@ const SHOWN_MAX: usize = 16;
 pub fn check(history: &History) -> Result<(), Anomaly> {
     let excused = (!history.tenures.is_empty()).then(|| relaxed::excused(history));
     let history = excused.as_ref().unwrap_or(history);
-    let keys = acts::split(history);
+    let keys = per_key::split(history);
     for key in keys.iter().filter(|key| !history.forfeited.contains(&key.key)) {
-        for (generation, acts) in acts::generations(key)? {
+        for (generation, acts) in per_key::generations(key)? {
             match search::linearizable(&acts, STEPS_MAX) {
                 Verdict::Yes => {}
                 Verdict::Undecided => {
@@ -71,7 +71,7 @@ pub fn check(history: &History) -> Result<(), Anomaly> {
         order::check(key)?;
     }
     atomic::check(history, &keys)?;
-    recalled::check(history)
+    near_cache::check(history)
 }
 
 /// The shortest beginning of the history that is impossible, its last acts.

@@ -26,11 +26,11 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::map::{AckMode, Map};
 use ringhold_cluster::meta::MetaLog;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::{Phase, Role};
-use ringhold_cluster::slots::SlotSet;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::Duration;

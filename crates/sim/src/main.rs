@@ -21,7 +21,7 @@ use ringhold_sim::runner::{Report, run};
 use ringhold_sim::seeds;
 use ringhold_sim::swarm::{Mode, Overrides};
 use ringhold_sim::system::Entry;
-use ringhold_sim::{cluster, registers};
+use ringhold_sim::{cluster, selftest};
 
 /// A long run says how far it is after so many seeds.
 const SEEDS_PER_PROGRESS: u64 = 500;
@@ -123,7 +123,7 @@ fn main() -> anyhow::Result<ExitCode> {
 
 /// All systems.
 fn entries() -> impl Iterator<Item = Entry> {
-    cluster::ENTRIES.into_iter().chain(registers::ENTRIES)
+    cluster::ENTRIES.into_iter().chain(selftest::ENTRIES)
 }
 
 fn entry_of(name: &str) -> anyhow::Result<Entry> {
@@ -220,7 +220,7 @@ fn overrides_of(args: &Args) -> Overrides {
 /// Says of each rule after how many seeds it is missed; whether all are.
 #[cfg(ringhold_mutants)]
 fn run_mutants(args: &Args) -> anyhow::Result<bool> {
-    use ringhold_cluster::mutants::Rule;
+    use ringhold_cluster::testing::mutants::Rule;
     use ringhold_sim::mutants::miss;
 
     let (entry, overrides) = (entry_of(&args.system)?, overrides_of(args));

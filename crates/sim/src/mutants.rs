@@ -2,7 +2,7 @@
 //!
 //! Only builds with `--cfg ringhold_mutants` have it.
 
-use ringhold_cluster::mutants::{Rule, take_out};
+use ringhold_cluster::testing::mutants::{Rule, take_out};
 
 use crate::check::Anomaly;
 use crate::runner::run;

@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use ringhold_cluster::marks;
+use ringhold_cluster::testing::coverage;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
@@ -60,7 +60,7 @@ pub fn run(entry: &Entry, seed: u64, overrides: &Overrides, is_traced: bool) -> 
     }
     let mut injector = Injector::new(&mix, prng.next_u64());
     // What an earlier run left.
-    drop(marks::take());
+    drop(coverage::take());
     let result = catch_unwind(AssertUnwindSafe(|| {
         system.build(&mut world, &mix);
         if mix.has_bad_clocks {
@@ -74,7 +74,7 @@ pub fn run(entry: &Entry, seed: u64, overrides: &Overrides, is_traced: bool) -> 
         Err(panic) => Some(Anomaly { kind: "panic", text: panic_text(panic.as_ref()) }),
     };
     let mut coverage = world.coverage().clone();
-    marks::take().into_iter().for_each(|(arm, times)| coverage.add(arm, times));
+    coverage::take().into_iter().for_each(|(arm, times)| coverage.add(arm, times));
     Report {
         anomaly,
         digest: world.digest(),

@@ -6,7 +6,7 @@
 //! Ticks come every [`WorldProfile::tick`] of local time, a little late as on a busy machine. A wake-up that was asked
 //! for comes as a tick.
 
-mod lives;
+mod processes;
 mod storage;
 mod traffic;
 

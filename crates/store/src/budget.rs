@@ -167,7 +167,7 @@ impl Geometry {
     pub fn quota_min(&self) -> u64 {
         let seg_len = u64::try_from(self.seg_len).unwrap_or(u64::MAX);
         let shards = u64::try_from(self.shards).unwrap_or(u64::MAX);
-        shards * (crate::space::Space::fixed_charge(self) + QUOTA_SEGMENTS_MIN * seg_len)
+        shards * (crate::namespace::Space::fixed_charge(self) + QUOTA_SEGMENTS_MIN * seg_len)
     }
 
     fn limit_max(shards: u64, seg_len: u64) -> u64 {

@@ -16,8 +16,8 @@ use crate::budget::Purse;
 use crate::entry::{Change, Log, Role};
 use crate::hash::KeyHash;
 use crate::item::{self, Item};
+use crate::namespace::{Common, RESERVE, SEG_CHARGE, SEGS_MAX, Space};
 use crate::segment::{Queue, Seg, State};
-use crate::space::{Common, RESERVE, SEG_CHARGE, SEGS_MAX, Space};
 use crate::table::{Location, Word};
 
 /// Bytes of word and ghost that count as an entry's own.

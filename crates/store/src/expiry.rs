@@ -6,8 +6,8 @@ use ringhold_types::time::UnixTime;
 use crate::entry::Log;
 use crate::evict::{DEAD_PART, Mode};
 use crate::item::{self, Item};
+use crate::namespace::{Common, Space, Work};
 use crate::segment::{Queue, State};
-use crate::space::{Common, Space, Work};
 use crate::table::{Location, Word};
 
 /// A segment of which all expires within so many milliseconds is left until then: nothing of it has to be moved.

@@ -11,20 +11,20 @@ mod atomic;
 pub mod budget;
 pub mod entry;
 mod evict;
-pub mod expiring;
 mod expiry;
 mod ghost;
 mod handles;
 pub mod hash;
+mod insert;
 #[cfg(not(any(test, fuzzing)))]
 mod item;
 #[cfg(any(test, fuzzing))]
 pub mod item;
 pub mod large;
-mod place;
+mod namespace;
 mod segment;
 pub mod shard;
-mod space;
 mod table;
 #[cfg(test)]
 mod tests;
+pub mod ttl_stats;

@@ -3,7 +3,7 @@
 //! Look-ups take `&self`, everything else `&mut self`; no call waits for anything. A call evacuates at
 //! most [`EVACUATIONS_MAX`] segments, and for a large value half as many again as it fills.
 
-mod copies;
+mod backup_memory;
 mod ops;
 mod probe;
 #[cfg(test)]
@@ -21,14 +21,14 @@ use ringhold_types::time::UnixTime;
 use crate::budget::{Budget, Geometry, Purse};
 use crate::entry::{EntryRef, Log, Lookup, Role, UpdateError};
 use crate::evict::Mode;
-use crate::expiring::Expiring;
 use crate::expiry::TickWork;
 use crate::hash::{HashSeed, KeyHash};
+pub use crate::namespace::Work;
+use crate::namespace::{Common, Detached, RESERVE, Space};
 use crate::segment::Queue;
-pub use crate::space::Work;
-use crate::space::{Common, Detached, RESERVE, Space};
 use crate::table::Table;
-pub use copies::Halves;
+use crate::ttl_stats::Expiring;
+pub use backup_memory::Halves;
 use probe::fetch_lines;
 pub use probe::{Probe, Search};
 

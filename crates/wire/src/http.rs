@@ -2,7 +2,7 @@
 
 pub mod decode;
 pub mod encode;
-pub mod repeat;
+pub mod prefix_cache;
 pub mod response;
 pub mod routes;
 mod target;

@@ -4,7 +4,7 @@ pub mod command;
 pub mod decode;
 pub mod encode;
 pub mod inline;
-pub mod repeat;
+pub mod prefix_cache;
 pub mod reply;
 pub mod syntax;
 pub mod table;

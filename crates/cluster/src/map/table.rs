@@ -18,7 +18,7 @@ use ringhold_types::id::MapIdx;
 use ringhold_types::slot::{SLOTS, Slot};
 
 use super::Config;
-use crate::slots::SlotSet;
+use crate::map::slot_set::SlotSet;
 
 const COUNT: usize = SLOTS as usize;
 /// So many rows stay free before one is used again: versions that follow one another seldom have different

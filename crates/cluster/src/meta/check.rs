@@ -12,9 +12,9 @@ use ringhold_types::id::MapIdx;
 
 use super::MetaLog;
 use super::entry::{Entries, LogEntry, Payload, SavedMap};
-use super::follow::commands;
 use super::membership::RaftId;
 use super::message::{Body, MetaMessage, Vote};
+use super::observers::commands;
 use crate::codec::{Decode, Malformed};
 use crate::map::Map;
 

@@ -29,9 +29,9 @@ use crate::map::{ClusterId, Map};
 pub const MAGIC: &[u8; 8] = b"RINGMETA";
 /// The version of the format that is written. Versions are powers of two: with a bit flipped none is another.
 pub const VERSION: u16 = 32;
-/// The oldest version that is read: it is the same without [`crate::command::Command::SetZone`] and the commands after it, those of the
-/// balancer being new in version 4, [`crate::command::Command::SetMemory`] in version 8, [`crate::balancer::record::Outcome::Cancelled`] in version 16,
-/// and [`crate::command::Command::Leased`] in version 32.
+/// The oldest version that is read: it is the same without [`crate::map::command::Command::SetZone`] and the commands after it, those of the
+/// balancer being new in version 4, [`crate::map::command::Command::SetMemory`] in version 8, [`crate::map::balancing::Outcome::Cancelled`] in version 16,
+/// and [`crate::map::command::Command::Leased`] in version 32.
 pub const VERSION_MIN: u16 = 1;
 /// The first bytes of a frame.
 pub const MARK: &[u8; 4] = b"\xF5rm1";

@@ -5,7 +5,7 @@ use std::fmt;
 
 use raft::eraftpb::ConfState;
 
-use super::refused::MembershipError;
+use super::error::MembershipError;
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum, encoded_struct};
 
 /// The most voters and learners at a time, those of both halves of a joint configuration together.

@@ -3,10 +3,10 @@
 use ringhold_types::id::MapIdx;
 
 use super::disk::Saved;
-use super::follow::Committed;
 use super::membership::{Membership, RaftId};
 use super::message::MetaMessage;
-use crate::command::Command;
+use super::observers::Committed;
+use crate::map::command::Command;
 
 /// What a call wants done. The caller owns it, does it and clears it; a call only appends.
 #[derive(Debug, Default)]

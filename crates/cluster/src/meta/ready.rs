@@ -9,12 +9,12 @@ use ringhold_types::id::MapIdx;
 
 use super::disk::{Hard, Saved};
 use super::entry::{LogEntry, Payload, SavedMap, change_to_raft};
-use super::follow::{Committed, commands};
 use super::membership::{Change, Membership, RaftId};
 use super::message::{MetaMessage, ReadContext};
+use super::observers::{Committed, commands};
 use super::output::{Applied, MetaOut, Persist, ReadIndex};
 use super::{Durability, MetaLog};
-use crate::mutants::{Rule, without};
+use crate::testing::mutants::{Rule, without};
 
 /// The file is written anew after so many bytes were appended to it.
 const FILE_APPENDED_LEN_MAX: usize = 8 << 20;

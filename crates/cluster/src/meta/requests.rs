@@ -3,12 +3,12 @@
 use ringhold_types::id::MapIdx;
 
 use super::entry::change_to_raft;
+use super::error::{MembershipError, ProposeError, TransferError};
 use super::membership::{Change, RaftId};
 use super::message::ReadContext;
 use super::output::{MetaOut, Proposed};
-use super::refused::{MembershipError, ProposeError, TransferError};
 use super::{ENTRY_LEN_MAX, MetaLog};
-use crate::command::Command;
+use crate::map::command::Command;
 
 impl MetaLog {
     /// Proposes commands as one entry.

@@ -5,7 +5,7 @@ use ringhold_types::time::Instant;
 
 use super::replica::{Needs, Phase, Role};
 use super::{Admission, LAG_LEN_MAX, LAG_MAX, Replicas};
-use crate::mutants::{Rule, without};
+use crate::testing::mutants::{Rule, without};
 
 impl Replicas {
     /// Whether a request that may write to `slot` may be executed at `now`, a time read after it was received.

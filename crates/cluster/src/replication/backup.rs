@@ -4,14 +4,14 @@ use ringhold_types::id::{Epoch, Generation, MapIdx, Member, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
+use super::log::TOUCHES_ALL;
 use super::replica::Role;
-use super::tail::TOUCHES_ALL;
 use super::{FULL_MAX, Kept, Outbox, Refused, Replicas, SlotStore};
-use crate::effect::EffectBytes;
 use crate::map::Config;
-use crate::marks::mark;
-use crate::message::{Body, Message, Operations, Position, Stamp};
-use crate::mutants::{Rule, without};
+use crate::replication::effect_buffer::EffectBytes;
+use crate::replication::message::{Body, Message, Operations, Position, Stamp};
+use crate::testing::coverage::mark;
+use crate::testing::mutants::{Rule, without};
 
 /// The most bytes of operations that an answer to a new primary carries; it asks for the rest.
 const FETCHED_LEN_MAX: usize = 256 << 10;

@@ -6,18 +6,18 @@ use ringhold_types::id::{Epoch, MapIdx, Member, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
 
-use super::loans::LENT_MAX;
-use super::pace::LATE;
+use super::hot_key_leases::LENT_MAX;
+use super::log::{Gated, TOUCHES_ALL};
 use super::replica::{Follower, Needs, Phase, Role};
-use super::tail::{Gated, TOUCHES_ALL};
+use super::slow_backups::LATE;
 use super::{
     Event, Executed, Kept, Outbox, RESEND_AFTER, Refused, Release, Replicas, Required, SlotStore,
     Ticket, Want,
 };
 use crate::map::Config;
-use crate::marks::mark;
-use crate::message::{Body, Message, Operation, Operations, Position};
-use crate::mutants::{Rule, without};
+use crate::replication::message::{Body, Message, Operation, Operations, Position};
+use crate::testing::coverage::mark;
+use crate::testing::mutants::{Rule, without};
 
 /// The most bytes of operations that one message carries; a single longer one goes alone.
 const MESSAGE_LEN_MAX: usize = 256 << 10;

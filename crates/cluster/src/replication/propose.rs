@@ -8,7 +8,7 @@ use ringhold_types::time::Instant;
 
 use super::replica::{Follower, Phase, Role};
 use super::{Additions, Proposal, Proposals, Replicas, Want};
-use crate::marks::mark;
+use crate::testing::coverage::mark;
 
 /// So many copies of a slot are left at least when one is let go for being slow.
 const COPIES_WITHOUT_SLOW: usize = 2;

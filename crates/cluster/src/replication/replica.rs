@@ -5,11 +5,11 @@ use ringhold_types::id::{Epoch, Generation, MapIdx, Member, Seq};
 use ringhold_types::time::Instant;
 use smallvec::SmallVec;
 
-use super::tail::{Spares, Tail};
+use super::log::{Spares, Tail};
 use super::{TAIL_COUNT_MAX, TAIL_LEN_MAX, Want};
 use crate::map::FILLING_MAX;
-use crate::message::Position;
-use crate::mutants::{Rule, without};
+use crate::replication::message::Position;
+use crate::testing::mutants::{Rule, without};
 
 const _: () = assert!(std::mem::offset_of!(Replica, sid) <= 64, "one line");
 const _: () = assert!(std::mem::offset_of!(Replica, auth_ver) <= 128, "two lines");

@@ -106,7 +106,7 @@ fn the_order_of_a_slots_messages_is_not_needed_for_safety() {
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_is_missed_when_wishes_are_late() {
-    use crate::mutants::{Rule, fails_within};
+    use crate::testing::mutants::{Rule, fails_within};
 
     fails_within(1000, Rule::ByAlive, lag);
 }
@@ -114,7 +114,7 @@ fn each_rule_is_missed_when_wishes_are_late() {
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_is_missed_when_links_fail() {
-    use crate::mutants::{Rule, fails_within};
+    use crate::testing::mutants::{Rule, fails_within};
 
     fails_within(1000, Rule::TransferHole, resets);
     fails_within(1000, Rule::LeaseIdx, refusals);
@@ -124,7 +124,7 @@ fn each_rule_is_missed_when_links_fail() {
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_is_missed_in_a_storm() {
-    use crate::mutants::{Rule, fails_within};
+    use crate::testing::mutants::{Rule, fails_within};
 
     for rule in [
         Rule::Fence,
@@ -147,7 +147,7 @@ fn each_rule_is_missed_in_a_storm() {
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_is_missed_in_an_outage() {
-    use crate::mutants::{Rule, fails_within};
+    use crate::testing::mutants::{Rule, fails_within};
 
     for rule in [Rule::MetaLease, Rule::EvictionPhase, Rule::RegisterAfter, Rule::TermOnDeath] {
         fails_within(1000, rule, outage);

@@ -9,14 +9,14 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 use smallvec::SmallVec;
 
-use super::pace::LATE;
 use super::replica::{Follower, Phase, Primary, Role, Transfer};
+use super::slow_backups::LATE;
 use super::{Outbox, Replicas, SlotStore, TRANSFER_STALL};
-use crate::effect::EffectBytes;
 use crate::map::{FILLING_MAX, Filling};
-use crate::marks::mark;
-use crate::message::{Body, Message};
-use crate::mutants::{Rule, without};
+use crate::replication::effect_buffer::EffectBytes;
+use crate::replication::message::{Body, Message};
+use crate::testing::coverage::mark;
+use crate::testing::mutants::{Rule, without};
 
 /// The most steps of a walk that a slot gets at a time: others have a turn as well.
 const STEPS_MAX: usize = 64;

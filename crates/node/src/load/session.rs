@@ -3,7 +3,7 @@
 //! It is made of the same sample as everything else about load, so that it costs nothing beside; the keys are found as in [`super::hot`],
 //! without fading.
 
-use ringhold_cluster::slots::SlotSet;
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 

@@ -1,7 +1,7 @@
 //! The state of a connection that speaks HTTP.
 
 use ringhold_wire::http::decode::Decoder;
-use ringhold_wire::http::repeat::Repeat;
+use ringhold_wire::http::prefix_cache::Repeat;
 
 /// What is kept between the requests of a connection.
 #[derive(Debug, Default)]

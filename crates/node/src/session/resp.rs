@@ -9,13 +9,13 @@ use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::{Instant, Now};
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::decode::{Decoder, LIMITS_UNAUTHENTICATED, Limits, limits};
-use ringhold_wire::resp::repeat::Repeat;
+use ringhold_wire::resp::prefix_cache::Repeat;
 
-use crate::clients::{ClientRecord, ClientState};
-use crate::execute::keyspace::Listing;
-use crate::incoming::value_awaited;
+use crate::client_registry::{ClientRecord, ClientState};
+use crate::commands::keyspace::Listing;
+use crate::session::large_value::value_awaited;
 use crate::session::queue::Queue;
-use crate::watch::Token;
+use crate::shard::watch::Token;
 
 /// The most keys that one connection may watch.
 pub(crate) const WATCHED_MAX: usize = 16_384;

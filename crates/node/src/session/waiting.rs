@@ -11,12 +11,12 @@ use ringhold_wire::resp::Protocol;
 use super::http::HttpSession;
 use super::resp::RespSession;
 use super::{Answering, Guest, Loan, Session, Speaks};
-use crate::backlog::{Backlog, Claim, Fault, Progress, RETRY_EVERY, Words};
-use crate::clients::ClientRecord;
-use crate::execute::{self, http};
-use crate::forward::{Ask, Language, Outcome, SHORT_LEN_MAX};
-use crate::held::Held;
+use crate::buffer_budget::Held;
+use crate::client_registry::ClientRecord;
+use crate::commands::{self, http};
+use crate::forward_frame::{Ask, Language, Outcome, SHORT_LEN_MAX};
 use crate::output::Output;
+use crate::session::reply_queue::{Backlog, Claim, Fault, Progress, RETRY_EVERY, Words};
 use crate::state::NodeState;
 
 impl Session {
@@ -79,7 +79,7 @@ impl Session {
     }
 
     /// Whether a command of it would be left half done if it ended now. While its client takes no answers, or is gone, it is
-    /// to be given to [`crate::turn::Turn::go_on`] whenever it is to be looked at.
+    /// to be given to [`crate::dispatch::Turn::go_on`] whenever it is to be looked at.
     #[must_use]
     pub fn must_go_on(&self) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| backlog.must_go_on())
@@ -202,7 +202,7 @@ impl Words for SessionWords<'_> {
         let is_down = fault == Fault::NotServed && !self.is_led;
         let fault = if is_down { Fault::Down } else { fault };
         let refusal = match (self.protocol, fault) {
-            (Some(_), _) => return execute::fault(fault, out),
+            (Some(_), _) => return commands::fault(fault, out),
             (None, Fault::InDoubt) => http::in_doubt(),
             (None, Fault::NotServed) => http::not_served(),
             (None, Fault::Down) => http::down(),

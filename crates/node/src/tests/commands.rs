@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use ringhold_cluster::map::Map;
+use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Replicas;
-use ringhold_cluster::view::View;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 
 use super::World;
-use crate::cells::Cells as _;
-use crate::execute::keyspace::KEYS_STEP;
+use crate::commands::keyspace::KEYS_STEP;
+use crate::shard::access::Cells as _;
 
 /// 2027-01-15, the time of a [`World`], in seconds.
 const NOW_S: u64 = 1_800_000_000;

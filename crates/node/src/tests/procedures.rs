@@ -8,11 +8,11 @@ use ringhold_wire::resp::table::find;
 
 use super::*;
 use crate::args::Args;
-use crate::procedure::{Next, Placement, Procedure};
+use crate::routing::multi_step::{Next, Placement, Procedure};
 use crate::session::queue::Queue;
 use crate::session::resp::RespSession;
-use crate::shard_cell::Key;
-use crate::watch::{DETACHED_LIFE, DETACHED_MAX, DETACHED_MIN, Issuer};
+use crate::shard::Key;
+use crate::shard::watch::{DETACHED_LIFE, DETACHED_MAX, DETACHED_MIN, Issuer};
 
 /// What happens in a round.
 #[derive(Clone, Copy)]

@@ -11,9 +11,9 @@
 use alloc::vec::Vec;
 
 use super::Task;
-use super::open::OpenRing;
 use super::primaries::{Bound, Primaries};
-use crate::exchange::{Cost, Exchange, even_out};
+use super::unfilled::OpenRing;
+use crate::augmenting_paths::{Cost, Exchange, even_out};
 use crate::owners::{NodeIdx, Owners};
 
 /// The copies of all slots while they are placed.

@@ -7,7 +7,7 @@
 use alloc::vec::Vec;
 
 use super::Task;
-use crate::exchange::{Cost, Exchange, even_out};
+use crate::augmenting_paths::{Cost, Exchange, even_out};
 use crate::owners::{NodeIdx, Owners};
 
 /// One of the two bounds on a node's primaries.

@@ -5,17 +5,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::RwLock;
-use ringhold_node::client::{Budget, Spread, Table};
+use ringhold_node::client_policy::{Budget, Spread, Table};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::changes::ask_all;
-use super::fill::Flights;
-use super::link::Link;
+use super::endpoint::Link;
+use super::get_or_load::Flights;
+use super::invalidation::ask_all;
+use super::limiter::Turns;
 use super::map::{PATIENCE, PAUSE, fetch, follow};
 use super::near::{self, Near, Rule};
 use super::request::{Ask, Request};
-use super::turns::Turns;
 use super::{Client, ClientError, Inner, KEYS, Problem, Routes, Tried, path_of};
 use crate::clock::Moment;
 use crate::node::{Node, random_u64};

@@ -10,9 +10,9 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use super::connection::connect;
+use super::endpoint::Link;
 use super::http::encode;
-use super::link::Link;
-use super::pipe::connect;
 use super::request::{Request, Words};
 use super::{Client, ClientError, Tried};
 

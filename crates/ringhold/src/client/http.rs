@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use ringhold_node::client::HOT;
-use ringhold_node::content_types::ABSENT;
+use ringhold_node::client_policy::HOT;
+use ringhold_node::shard::content_types::ABSENT;
 use ringhold_types::entry::Version;
 use ringhold_wire::http::encode::Head as Fields;
-use ringhold_wire::http::repeat::RepeatAnswer;
+use ringhold_wire::http::prefix_cache::RepeatAnswer;
 use ringhold_wire::http::response::{Asked, Body, Decoder, Framing, Head};
 
-use super::answer::{Absence, Answer, More};
-use super::pipe::{BODY_LEN_MAX, End, Said};
+use super::connection::{BODY_LEN_MAX, End, Said};
 use super::request::{Ask, Condition, Kind, Put, Request, Words};
+use super::response::{Absence, Answer, More};
 
 /// What stands for itself in the path of a key. A key without any other byte takes the shortest way through a node.
 pub(super) const ESCAPED: &AsciiSet =

@@ -10,15 +10,15 @@ use ringhold_types::entry::Version;
 use serde_json::Value;
 use tokio::task::coop::consume_budget;
 
-use super::answer::{Absence, Answer};
 use super::cluster::Operation;
 use super::incr::Incr;
 use super::local::tell;
 use super::request::{Ask, Condition, Put, Request, Words};
+use super::response::{Absence, Answer};
 use super::set::Set;
 use super::{Client, ClientError, KEYS, refused};
 use crate::clock::Moment;
-use crate::control::bytes_of;
+use crate::http::bytes_of;
 
 /// So many requests of one call are under way at a time.
 const TOGETHER: usize = 512;

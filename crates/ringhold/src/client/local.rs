@@ -5,9 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringhold_node::cells::Cells as _;
 use ringhold_node::session::Session;
-use ringhold_node::shard_cell::Key;
+use ringhold_node::shard::Key;
+use ringhold_node::shard::access::Cells as _;
 use ringhold_node::stats::Counter;
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_types::entry::ContentType;
@@ -17,12 +17,12 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::http::response::{Asked, Decoder};
 use tokio::time::timeout;
 
-use super::answer::Answer;
+use super::connection::Broken;
 use super::http::{answer_of, encode};
-use super::pipe::Broken;
-use super::reply::{Reply, reply};
+use super::oneshot::{Reply, reply};
 use super::request::{Kind, Request};
-use crate::control::{Answered, Local};
+use super::response::Answer;
+use crate::http::{Answered, Local};
 use crate::shared::Shared;
 
 /// The most requests that are under way, those that nobody waits for any longer included.

@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ringhold_node::client::Table;
+use ringhold_node::client_policy::Table;
 use ringhold_ring::owners::{NodeIdx, Owners};
 use ringhold_types::slot::Slot;
 use serde_json::Value;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::builder::{Access, Transport};
-use super::changes::ask_all;
-use super::lane::Sent;
-use super::link::Link;
-use super::pipe::Broken;
+use super::connection::Broken;
+use super::endpoint::Link;
+use super::invalidation::ask_all;
+use super::pool::Sent;
 use super::request::Request;
 use super::{ClientError, Inner, Routes, Tried, refused};
 

@@ -1,7 +1,7 @@
 //! Values that a client keeps, so that popular keys are read without a request.
 //!
 //! A value is used while it is certain that it was the newest less than `max_staleness` ago: since the request was sent that read it, or the last question to its node that was
-//! answered without naming it ([`super::changes`], [`Freshness`]). So no news has to arrive for a value to end: whatever becomes of nodes and connections, whoever is told one is told
+//! answered without naming it ([`super::invalidation`], [`Freshness`]). So no news has to arrive for a value to end: whatever becomes of nodes and connections, whoever is told one is told
 //! what was overwritten less than `max_staleness` ago, if at all. What this client writes itself it reads at once.
 //!
 //! All times are by this machine's clock: while a virtual machine is paused that stands still, and so does the age of what is kept.
@@ -15,8 +15,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use quick_cache::sync::Cache;
 use quick_cache::{Equivalent, Weighter};
-use ringhold_node::changes::News;
-use ringhold_node::client::{Freshness, Reading, Writing};
+use ringhold_node::client_policy::{Freshness, Reading, Writing};
+use ringhold_node::shard::invalidation::News;
 use ringhold_types::time::Instant;
 use tokio::sync::Notify;
 

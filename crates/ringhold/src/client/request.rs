@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use ringhold_node::client::Effect;
+use ringhold_node::client_policy::Effect;
 use ringhold_types::entry::Version;
 use ringhold_types::slot::Slot;
 

@@ -9,16 +9,16 @@ use std::time::Duration;
 
 use arrayvec::ArrayVec;
 use bytes::Bytes;
-use ringhold_node::client::problem::{detail, refused};
+use ringhold_node::client_policy::problem::{detail, refused};
 use ringhold_types::entry::Version;
 use ringhold_wire::http::decode::TTL_MAX;
 use ringhold_wire::resp::command::{Word, command, command_of};
 use ringhold_wire::resp::reply::{Decoder, Item, Limits, Reply};
 
 use super::KEYS;
-use super::answer::{Absence, Answer};
-use super::pipe::{BODY_LEN_MAX, End, Said};
+use super::connection::{BODY_LEN_MAX, End, Said};
 use super::request::{Ask, Condition, Kind, Put, Request};
+use super::response::{Absence, Answer};
 
 /// The words of a request: a value with all that can be said of it has eleven.
 type Words<'a> = ArrayVec<Word<'a>, 12>;

@@ -1,9 +1,9 @@
 //! What the balancer decided, in JSON and in words.
 
-use ringhold_cluster::balancer::record::{
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::balancing::{
     Alternative, Cause, Decision, Level, Means, Outcome, Shift,
 };
-use ringhold_cluster::map::Map;
 use ringhold_types::id::NodeId;
 use serde_json::{Value, json};
 

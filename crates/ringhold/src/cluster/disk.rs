@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use mio::Waker;
 use parking_lot::Mutex;
 use ringhold_cluster::meta::disk::{self, DiskError, Expected, Recovered};
-use ringhold_node::member::Write;
+use ringhold_node::membership::Write;
 
 const LOG: &str = "meta";
 /// A log that was set aside.

@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use ringhold_cluster::health::SlotCounts;
+use ringhold_cluster::map::health::SlotCounts;
+use ringhold_cluster::map::node::NodeRecord;
 use ringhold_cluster::map::{Config, Map};
-use ringhold_cluster::node::NodeRecord;
 use ringhold_types::id::{Member, NodeId};
 use serde_json::{Value, json};
 
@@ -196,10 +196,10 @@ fn moves_of((old, new): (&Config, &Config), mut add: impl FnMut(Move)) {
 
 #[cfg(test)]
 mod tests {
-    use ringhold_cluster::command::{Batch as Slots, Command};
+    use ringhold_cluster::map::command::{Batch as Slots, Command};
+    use ringhold_cluster::map::node::{Announcement, NodeName};
+    use ringhold_cluster::map::slot_set::SlotSet;
     use ringhold_cluster::map::{ClusterId, FOUNDER, Founding, Settings};
-    use ringhold_cluster::node::{Announcement, NodeName};
-    use ringhold_cluster::slots::SlotSet;
     use ringhold_types::id::{Incarnation, MapIdx};
     use ringhold_types::slot::{SLOTS, Slot};
 

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use ringhold_cluster::command::Command;
-use ringhold_cluster::node::NodeState;
-use ringhold_cluster::view::View;
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::node::NodeState;
+use ringhold_cluster::map::view::View;
 
 use crate::settings::Drain;
 use crate::shared::Shared;
@@ -100,8 +100,8 @@ fn set_state(view: &View, state: NodeState) -> Command {
 mod tests {
     use std::sync::Arc;
 
+    use ringhold_cluster::map::node::{Announcement, NodeName};
     use ringhold_cluster::map::{ClusterId, FOUNDER, Founding, Map, Settings};
-    use ringhold_cluster::node::{Announcement, NodeName};
     use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
     use ringhold_types::slot::SLOTS;
 

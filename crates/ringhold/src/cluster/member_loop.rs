@@ -12,25 +12,25 @@ use std::time::Duration;
 
 use mio::{Events, Poll, Waker};
 use ringhold_cluster::balancer::REPORT_EVERY;
-use ringhold_node::core::Sender;
-use ringhold_node::member::{Input, Output, Participant};
-use ringhold_node::peers::{FOLLOWS, Lane};
-use ringhold_node::secret::Secret;
+use ringhold_node::membership::controller::Sender;
+use ringhold_node::membership::handshake::Secret;
+use ringhold_node::membership::peers::{FOLLOWS, Lane};
+use ringhold_node::membership::{Input, Output, Participant};
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Instant, Now};
 
-use super::allowance::{Allowance, Pace};
-use super::board::{Keepers, MembershipEnd, OtherVersion};
-use super::connections::{BELL, Change, Connections};
 use super::disk::{DataDir, Writer};
 use super::leave::is_let_go;
-use super::names::Names;
+use super::load_reporter::Surveyor;
 use super::notice::Notice;
 use super::shards::MemberShards;
-use super::surveyor::Surveyor;
+use super::status::{Keepers, MembershipEnd, OtherVersion};
+use super::transfer_throttle::{Allowance, Pace};
 use crate::clock::Clock;
-use crate::io::mailbox::Mail;
+use crate::peer::connections::{BELL, Change, Connections};
+use crate::peer::dns::Names;
 use crate::shared::Shared;
+use crate::worker::mailbox::Mail;
 
 /// How often the machine is told of the time.
 const TICK: Duration = Duration::from_millis(10);

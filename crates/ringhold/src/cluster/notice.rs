@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::board::{MembershipEnd, OtherVersion};
+use super::status::{MembershipEnd, OtherVersion};
 
 /// Something about a node's membership that its operator should know.
 #[derive(Clone, Debug)]

@@ -7,13 +7,13 @@
 use std::sync::Arc;
 
 use ringhold_cluster::map::Map;
-use ringhold_cluster::message::Message;
+use ringhold_cluster::map::view::{Leases, View};
 use ringhold_cluster::replication::Replicas;
-use ringhold_cluster::view::{Leases, View};
-use ringhold_node::block;
-use ringhold_node::cells::Cells;
-use ringhold_node::member::{self, Steps};
-use ringhold_node::shard_cell::ShardCell;
+use ringhold_cluster::replication::message::Message;
+use ringhold_node::dispatch::prefetch;
+use ringhold_node::membership::{self, Steps};
+use ringhold_node::shard::ShardCell;
+use ringhold_node::shard::access::Cells;
 use ringhold_store::shard::Probe;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
@@ -138,7 +138,7 @@ impl Steps for Stepper<'_> {
     }
 
     fn search(&self, messages: &[Message]) -> Vec<Probe> {
-        block::search(&self.0.shards, self.0.node.hash_seed, messages)
+        prefetch::search(&self.0.shards, self.0.node.hash_seed, messages)
     }
 }
 
@@ -156,7 +156,7 @@ impl Steps for MemberShards {
     }
 }
 
-impl member::Shards for MemberShards {
+impl membership::Shards for MemberShards {
     fn publish(&mut self, now: Now, view: &Arc<View>) {
         self.shared.node.namespaces.follow(&view.map);
         self.follow_memory(now, &view.map);

@@ -258,28 +258,28 @@ fn is_present(address: usize) -> bool {
 #[test]
 #[cfg(target_os = "linux")]
 fn memory_is_there_before_it_is_written_while_the_engine_grows_and_goes_when_that_ends() {
-    use super::{ahead, lock};
+    use super::{lock, prefault};
 
     static OWN: Mutex<Blocks> = Mutex::new(Blocks::NONE);
     let class = class_of(LARGEST).expect("it is a size of blocks");
     // Takes all blocks of a chunk; where the last one is.
     let fill = || (0..CHUNK_LEN / LARGEST).fold(0, |_, _| lock(&OWN).take(class).expect("room"));
-    for _ in 0..=ahead::ASKED_MIN {
-        assert!(!ahead::prepare(&OWN, 0), "it does not grow fast yet");
+    for _ in 0..=prefault::ASKED_MIN {
+        assert!(!prefault::prepare(&OWN, 0), "it does not grow fast yet");
         assert!(!is_present(fill()));
     }
-    assert!(!ahead::prepare(&OWN, 5 * CHUNK_LEN), "a small engine would take more than it has");
-    let made = std::iter::repeat_with(|| ahead::prepare(&OWN, 0)).take_while(|is_made| *is_made);
-    assert_eq!(made.count(), ahead::READY_MAX);
+    assert!(!prefault::prepare(&OWN, 5 * CHUNK_LEN), "a small engine would take more than it has");
+    let made = std::iter::repeat_with(|| prefault::prepare(&OWN, 0)).take_while(|is_made| *is_made);
+    assert_eq!(made.count(), prefault::READY_MAX);
     let taken = fill();
     assert!(is_present(taken));
 
     let waiting = taken - CHUNK_LEN;
-    ahead::cool(&OWN);
+    prefault::cool(&OWN);
     assert!(is_present(waiting), "one was asked for since the call before");
-    assert!(ahead::prepare(&OWN, 0), "it may still be growing");
-    ahead::cool(&OWN);
-    assert!(!ahead::prepare(&OWN, 0));
+    assert!(prefault::prepare(&OWN, 0), "it may still be growing");
+    prefault::cool(&OWN);
+    assert!(!prefault::prepare(&OWN, 0));
     assert!(!is_present(waiting) && is_present(taken));
     assert_eq!(fill(), waiting, "it is a spare one");
 }

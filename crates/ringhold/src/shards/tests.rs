@@ -8,9 +8,9 @@ mod threads;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use ringhold_node::cells::{Access, Cells, with_room};
 use ringhold_node::number;
-use ringhold_node::shard_cell::{Key, ShardCell};
+use ringhold_node::shard::access::{Access, Cells, with_room};
+use ringhold_node::shard::{Key, ShardCell};
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::entry::{Decision, EntryRef, Lookup, Put, UpdateError, Value, ValueRef};
 use ringhold_store::hash::HashSeed;

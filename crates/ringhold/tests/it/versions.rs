@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 
 use ringhold::{Node, Notice};
-use ringhold_node::peers::{PEER_VERSION, refused_by};
-use ringhold_node::secret::{Handshake, Secret, Step};
+use ringhold_node::membership::handshake::{Handshake, Secret, Step};
+use ringhold_node::membership::peers::{PEER_VERSION, refused_by};
 use ringhold_types::slot::SLOTS;
 
 use crate::cluster::{await_all, named, start};

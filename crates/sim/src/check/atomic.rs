@@ -12,7 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::check::Anomaly;
-use crate::check::acts::{Act, KeyHistory};
+use crate::check::per_key::{Act, KeyHistory};
 use crate::history::{History, Key, Operation, Outcome, Record, Value};
 use crate::workload::GROUP_LEN;
 

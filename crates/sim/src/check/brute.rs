@@ -1,6 +1,6 @@
 //! The naive twin of the search: tries every order of every choice of acts in doubt.
 
-use crate::check::acts::Timed;
+use crate::check::per_key::Timed;
 use crate::check::search::State;
 use crate::time::Moment;
 

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::check::Anomaly;
-use crate::check::acts::{Act, Entry, KeyHistory};
+use crate::check::per_key::{Act, Entry, KeyHistory};
 use crate::history::Value;
 
 /// Checks the orders of one key. O(n log n).

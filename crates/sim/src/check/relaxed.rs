@@ -8,7 +8,7 @@
 
 use std::collections::BTreeMap;
 
-use ringhold_cluster::marks::mark;
+use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::time::Duration;
 
 use crate::history::{History, Operation, Outcome, Record};

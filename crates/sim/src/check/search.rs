@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 use hashbrown::HashSet;
 
-use crate::check::acts::{Act, Timed};
+use crate::check::per_key::{Act, Timed};
 use crate::digest::mixed;
 use crate::history::Value;
 use crate::time::Moment;

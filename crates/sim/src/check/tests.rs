@@ -3,7 +3,7 @@
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
 
-use crate::check::acts::{Act, Timed, generations, split};
+use crate::check::per_key::{Act, Timed, generations, split};
 use crate::check::relaxed::Serving;
 use crate::check::search::{Verdict, linearizable};
 use crate::check::{Anomaly, brute, check};

@@ -1,6 +1,6 @@
 //! Whether the balancer leaves the slots that it has moved where they are for a while, whoever leads and whatever the clocks say.
 
-use ringhold_cluster::balancer::record::Balancing;
+use ringhold_cluster::map::balancing::Balancing;
 
 use crate::check::Anomaly;
 

@@ -2,7 +2,7 @@
 //!
 //! An operation that was sent and not answered is in doubt and never sent again, as is one that the cluster calls so; one that
 //! was certainly not executed is not tried again either: the next one follows. [`Client::of_the_library`] does what the decisions of
-//! [`ringhold_node::client`] say instead, which are those of the library.
+//! [`ringhold_node::client_policy`] say instead, which are those of the library.
 
 mod http;
 mod near;
@@ -10,7 +10,7 @@ mod resp;
 
 use std::rc::Rc;
 
-use ringhold_node::client::{Budget, Call, Effect, Heard, Next, Reading, Table};
+use ringhold_node::client_policy::{Budget, Call, Effect, Heard, Next, Reading, Table};
 use ringhold_ring::owners::{NodeIdx, Owners};
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};

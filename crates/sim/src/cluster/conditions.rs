@@ -6,7 +6,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 
-use ringhold_cluster::message::{Body, Message};
+use ringhold_cluster::replication::message::{Body, Message};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 

@@ -1,7 +1,7 @@
 //! What has to happen in the cluster's runs, and in which share of them: seeds of full length, some dozens of them.
 //!
 //! `map.…` are the commands of the metadata log, `fence.…`, `accusation.…`, `removal.…`, `death.…`, `room.…`, `lead.…`, `session.…`, `answer.…` and `detour.…` arms of the protocol
-//! ([`ringhold_cluster::marks`]), `fault.…` the simulator's faults, `own.…` those of [`super::faults`].
+//! ([`ringhold_cluster::testing::coverage`]), `fault.…` the simulator's faults, `own.…` those of [`super::faults`].
 
 use crate::coverage::{Minimum, minimum, rare};
 

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use ringhold_cluster::lead::META_DEAD;
+use ringhold_cluster::leader::META_DEAD;
 use ringhold_cluster::map::{Config, Map};
 use ringhold_cluster::replication::{Phase, Role};
 use ringhold_types::id::{Epoch, Generation, Member, Seq};

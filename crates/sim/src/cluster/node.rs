@@ -1,6 +1,6 @@
 //! A whole simulated node: the shipped membership and shards, and the disk for the metadata log.
 
-mod orders;
+mod admin;
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -8,18 +8,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringhold_cluster::codec::Encode as _;
+use ringhold_cluster::map::node::{Addresses, Announcement};
 use ringhold_cluster::map::{AckMode, ClusterId, Founding, Settings};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::{self, Expected};
 use ringhold_cluster::meta::membership::RaftId;
-use ringhold_cluster::node::{Addresses, Announcement};
 use ringhold_cluster::replication::Role;
-use ringhold_node::changes::Questions;
-use ringhold_node::content_types::ContentTypes;
-use ringhold_node::core::{Core, Identity};
-use ringhold_node::member::{
+use ringhold_node::membership::controller::{Core, Identity};
+use ringhold_node::membership::{
     Input as MemberInput, Origin, Output as MemberOutput, Participant, Write,
 };
+use ringhold_node::shard::content_types::ContentTypes;
+use ringhold_node::shard::invalidation::Questions;
 use ringhold_types::id::Member;
 use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
@@ -155,9 +155,9 @@ impl Node {
         announced.is_witness = design.witness == Some(design.name_of.unwrap_or(birth.host.0));
         let identity = Identity {
             name: if is_new {
-                orders::name_of_next(birth.host.0, birth.incarnation)
+                admin::name_of_next(birth.host.0, birth.incarnation)
             } else {
-                orders::name_of(design.name_of.unwrap_or(birth.host.0))
+                admin::name_of(design.name_of.unwrap_or(birth.host.0))
             },
             announced,
             seed: prng.next_u64(),

@@ -7,16 +7,16 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use ringhold_cluster::map::Map;
-use ringhold_cluster::message::Message;
+use ringhold_cluster::map::view::{Leases, View};
+use ringhold_cluster::replication::message::Message;
 use ringhold_cluster::replication::{Event, Phase, Release, Replicas, Role, Ticket};
-use ringhold_cluster::view::{Leases, View};
-use ringhold_node::block;
-use ringhold_node::cells::Cells;
-use ringhold_node::content_types::ContentTypes;
-use ringhold_node::forward::Length;
-use ringhold_node::member::{self, Steps};
-use ringhold_node::peers::Frames;
-use ringhold_node::shard_cell::ShardCell;
+use ringhold_node::dispatch::prefetch;
+use ringhold_node::forward_frame::Length;
+use ringhold_node::membership::peers::Frames;
+use ringhold_node::membership::{self, Steps};
+use ringhold_node::shard::ShardCell;
+use ringhold_node::shard::access::Cells;
+use ringhold_node::shard::content_types::ContentTypes;
 use ringhold_store::hash::HashSeed;
 use ringhold_store::shard::Probe;
 use ringhold_types::id::Member;
@@ -200,11 +200,11 @@ impl Steps for Shards {
     }
 
     fn search(&self, messages: &[Message]) -> Vec<Probe> {
-        block::search(self, self.hash_seed, messages)
+        prefetch::search(self, self.hash_seed, messages)
     }
 }
 
-impl member::Shards for Shards {
+impl membership::Shards for Shards {
     fn publish(&mut self, now: Now, view: &Arc<View>) {
         self.publish_each(now, view, |_| {});
     }
@@ -235,7 +235,7 @@ impl Steps for Staggered<'_> {
     }
 }
 
-impl member::Shards for Staggered<'_> {
+impl membership::Shards for Staggered<'_> {
     fn publish(&mut self, now: Now, view: &Arc<View>) {
         let (worker, out) = (&mut *self.worker, &mut *self.out);
         self.shards.publish_each(now, view, |shards| {

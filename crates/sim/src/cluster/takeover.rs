@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use ringhold_cluster::map::Map;
+use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_cluster::replication::Role;
-use ringhold_cluster::slots::SlotSet;
 use ringhold_types::id::Member;
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;

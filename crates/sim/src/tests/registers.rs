@@ -1,7 +1,7 @@
 //! The proof that the simulator finds what it should: the right register passes, each flawed one is caught.
 
-use crate::registers::ENTRIES;
 use crate::runner::run;
+use crate::selftest::ENTRIES;
 use crate::swarm::Overrides;
 use crate::system::Entry;
 

@@ -8,10 +8,10 @@ use crate::digest::Digest;
 use crate::faults::{FaultKind, KindSet};
 use crate::history::{Operation, Reply, Value};
 use crate::minimize::{flags, minimize};
-use crate::registers::ENTRIES;
 use crate::runner::run;
 use crate::scale::Scale;
 use crate::seeds::{Kept, parse};
+use crate::selftest::ENTRIES;
 use crate::swarm::{Mix, Mode, Overrides};
 use crate::workload::{Source, Weights};
 

@@ -18,8 +18,8 @@ use crate::handles::{Handles, Held};
 use crate::hash::KeyHash;
 use crate::item::{self, Draft, Item, Payload};
 use crate::large::{self, Coming, LargeWriter};
+use crate::namespace::{Common, Space};
 use crate::segment::{Queue, class_of};
-use crate::space::{Common, Space};
 use crate::table::Word;
 
 /// Evacuations of a call that a large value's pages leave for its entry.

@@ -11,7 +11,7 @@ use ringhold_types::time::UnixTime;
 use super::Shard;
 use crate::entry::{EntryRef, Lookup};
 use crate::hash::KeyHash;
-use crate::space::Space;
+use crate::namespace::Space;
 use crate::table::{FREQ_MAX, Run, Table, Word};
 
 /// A look-up under way: what the next step reads.

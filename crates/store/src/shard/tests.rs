@@ -11,8 +11,8 @@ use ringhold_types::time::UnixTime;
 use super::Shard;
 use crate::handles::Held;
 use crate::item::Item;
+use crate::namespace::{Common, Space};
 use crate::segment::{CLASSES, Queue, State};
-use crate::space::{Common, Space};
 use crate::table::Location;
 
 impl Shard {

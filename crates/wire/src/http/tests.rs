@@ -16,7 +16,7 @@ use super::decode::{
     Decoder, FIELDS_LEN_MAX, Method, Plain, REQUEST_LINE_LEN_MAX, Refusal, duration,
 };
 use super::encode::{Comparison, Head, names_version, problem};
-use super::repeat::{Repeat, Repeated};
+use super::prefix_cache::{Repeat, Repeated};
 
 /// Decodes `head`, whole and byte by byte; both must say the same.
 fn check<R: PartialEq + core::fmt::Debug>(

@@ -13,7 +13,7 @@ use super::Protocol;
 use super::decode::{DecodeError, Decoded, Decoder, LIMITS_UNAUTHENTICATED, Limits, limits};
 use super::encode::Encoder;
 use super::inline::words;
-use super::repeat::Repeat;
+use super::prefix_cache::Repeat;
 use super::table::{COMMANDS, Command, find};
 
 const LIMITS: Limits = limits(1 << 20);

@@ -6,7 +6,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 
 use super::Table;
 use crate::map::Config;
-use crate::slots::SlotSet;
+use crate::map::slot_set::SlotSet;
 
 type List = Vec<Config>;
 

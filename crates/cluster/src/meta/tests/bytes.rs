@@ -2,7 +2,7 @@
 
 use ringhold_types::prng::Prng;
 
-use crate::meta::exercise::{exercise, exercise_file};
+use crate::meta::fuzzing::{exercise, exercise_file};
 
 /// Random bytes with a bias: small numbers are indices, terms and kinds.
 fn random_bytes(prng: &mut Prng) -> Vec<u8> {

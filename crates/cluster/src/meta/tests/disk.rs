@@ -216,7 +216,7 @@ fn file_stays_bounded_under_many_entries() {
         quota: None,
         is_evicted: true,
     };
-    let command = crate::command::Command::PutNamespace { record };
+    let command = crate::map::command::Command::PutNamespace { record };
     for _ in 0..400 {
         while let Some(persist) = out.persist.take() {
             match persist {

@@ -72,7 +72,7 @@ fn who_voted_and_crashed_does_not_vote_again() {
 #[test]
 fn each_rule_has_its_history() {
     use super::random::{leaders_change_in_the_middle, random_faults};
-    use crate::mutants::{Rule, fails_within, fails_without};
+    use crate::testing::mutants::{Rule, fails_within, fails_without};
 
     for rule in [Rule::CommitQuorum, Rule::VoteOnDisk] {
         fails_within(1000, rule, random_faults);

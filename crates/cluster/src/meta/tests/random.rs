@@ -213,7 +213,7 @@ fn random_faults_break_no_rule_of_raft_4() {
     sweep(450..600);
 }
 
-/// A seed as a run, for [`crate::mutants`].
+/// A seed as a run, for [`crate::testing::mutants`].
 #[cfg(ringhold_mutants)]
 pub(super) fn random_faults(seed: u64) {
     drop(run(seed));

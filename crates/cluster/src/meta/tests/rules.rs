@@ -445,8 +445,8 @@ fn vote_is_given_to_a_candidate_that_this_log_does_not_know_yet() {
     let (mut world, leader, follower) = cluster();
     let candidate = RaftId(44);
     // It registered; that it votes is committed among others, and has not come here.
-    let register = crate::command::Command::Register {
-        name: crate::node::NodeName::new("d").expect("a name"),
+    let register = crate::map::command::Command::Register {
+        name: crate::map::node::NodeName::new("d").expect("a name"),
         after: ringhold_types::id::Incarnation(0),
         announced: Box::new(announcement(44)),
     };

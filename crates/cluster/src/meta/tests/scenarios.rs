@@ -1,16 +1,16 @@
 //! What the log does when things go well, and when one thing goes wrong.
 
 use super::world::{CLUSTER, World, command};
-use crate::command::Command;
 use crate::map::Map;
+use crate::map::command::Command;
 
+use crate::map::slot_set::SlotSet;
 use crate::meta::disk;
+use crate::meta::error::{MembershipError, ProposeError, TransferError};
 use crate::meta::membership::{Change, RaftId};
 use crate::meta::message::{Body, MetaMessage, Vote};
 use crate::meta::output::MetaOut;
-use crate::meta::refused::{MembershipError, ProposeError, TransferError};
 use crate::meta::{Durability, ENTRY_LEN_MAX, MetaLog, store};
-use crate::slots::SlotSet;
 
 pub(super) fn three(seed: u64, durability: Durability) -> World {
     let mut world = World::new(seed);
@@ -260,7 +260,7 @@ fn read_without_a_majority_is_not_answered() {
 fn entry_that_is_too_long_is_refused() {
     let mut world = World::new(12);
     let id = world.found(1, Durability::Memory);
-    let batch = crate::command::Batch {
+    let batch = crate::map::command::Batch {
         slots: ringhold_types::slot::Slot::all().filter(|slot| slot.number() % 2 == 0).collect(),
         as_of: ringhold_types::id::MapIdx(1),
     };
@@ -423,19 +423,19 @@ fn observer_follows_by_entries_and_by_maps() {
     world.pull(id);
     assert_eq!(world.observer.as_ref().map(|map| map.settings.transfer_rate), Some(100));
     // More than is kept.
-    for number in 0..(crate::meta::follow::HISTORY_ENTRIES_MAX as u64 + 10) {
+    for number in 0..(crate::meta::observers::HISTORY_ENTRIES_MAX as u64 + 10) {
         assert!(world.propose(id, number));
     }
     let behind = world.observer.as_ref().map(|map| map.idx).expect("it has one");
     let since = world.log(id).since(behind);
-    assert!(matches!(since, crate::meta::follow::Since::Map(_)));
+    assert!(matches!(since, crate::meta::observers::Since::Map(_)));
     world.pull(id);
     assert_eq!(world.observer.as_ref(), Some(world.log(id).map()));
 }
 
 #[test]
 fn gap_in_observed_entries_asks_for_what_is_missing() {
-    use crate::meta::follow::{Observed, Since, observe};
+    use crate::meta::observers::{Observed, Since, observe};
     let mut world = World::new(18);
     let id = world.found(1, Durability::Memory);
     let mut map = std::sync::Arc::clone(world.log(id).map());

@@ -9,16 +9,16 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::SLOTS;
 
 use crate::codec::{Decode, Encode};
-use crate::command::Command;
+use crate::map::command::Command;
+use crate::map::node::{Announcement, NodeName};
 use crate::map::{ClusterId, Founding, Map, Settings};
 use crate::meta::check::Violation;
 use crate::meta::disk::{self, Expected, Header, Saved};
-use crate::meta::follow::{Since, observe};
 use crate::meta::membership::{Change, Membership, RaftId};
 use crate::meta::message::MetaMessage;
+use crate::meta::observers::{Since, observe};
 use crate::meta::output::{Applied, MetaOut, Persist};
 use crate::meta::{APPEND_LEN_MAX, Durability, MetaLog};
-use crate::node::{Announcement, NodeName};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(0xC1);
 /// A tick, in microseconds.
@@ -442,7 +442,7 @@ impl World {
                 for entry in &entries {
                     let observed = observe(&mut map, entry).expect("entries are readable");
                     let is_applied =
-                        matches!(observed, crate::meta::follow::Observed::Applied { .. });
+                        matches!(observed, crate::meta::observers::Observed::Applied { .. });
                     assert!(is_applied, "entries follow on");
                 }
             }

@@ -12,13 +12,13 @@ use super::super::{
     Additions, Executed, FULL_MAX, Kept, Outbox, Phase, Proposal, Proposals, Refused, Replicas,
     Role, SlotStore, TRANSFER_STALL, Ticket,
 };
-use crate::command::{Batch, Command};
-use crate::effect::EffectBytes;
+use crate::map::command::{Batch, Command};
+use crate::map::node::{Announcement, NodeName};
+use crate::map::slot_set::SlotSet;
+use crate::map::view::{Leases, View};
 use crate::map::{ClusterId, FOUNDER, Founding, Map, Settings};
-use crate::message::{Body, Message, Operation, Position, Stamp};
-use crate::node::{Announcement, NodeName};
-use crate::slots::SlotSet;
-use crate::view::{Leases, View};
+use crate::replication::effect_buffer::EffectBytes;
+use crate::replication::message::{Body, Message, Operation, Position, Stamp};
 
 const SHARDS: usize = 4096;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use ringhold_types::slot::Slot;
 
 use super::super::{Kept, Refused, SlotStore};
-use crate::effect::EffectBytes;
-use crate::message::Stamp;
+use crate::replication::effect_buffer::EffectBytes;
+use crate::replication::message::Stamp;
 
 /// Of each slot.
 pub(super) const KEYS: u64 = 3;

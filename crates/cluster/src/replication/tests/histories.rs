@@ -6,9 +6,9 @@ use ringhold_types::slot::Slot;
 
 use super::super::{Proposal, Release, Ticket};
 use super::stage::{Stage, TERM};
-use crate::command::Command;
 use crate::map::FOUNDER;
-use crate::message::Body;
+use crate::map::command::Command;
+use crate::replication::message::Body;
 
 const A: Member = FOUNDER;
 
@@ -396,7 +396,7 @@ fn who_answers_nobody_is_suspected_though_it_is_heard() {
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_has_its_history() {
-    use crate::mutants::{Rule, fails_without};
+    use crate::testing::mutants::{Rule, fails_without};
 
     fails_without(
         Rule::Fence,

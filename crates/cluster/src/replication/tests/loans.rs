@@ -3,9 +3,9 @@
 use ringhold_types::id::{Member, NodeId};
 
 use super::stage::Stage;
-use crate::balancer::record::Tuning;
-use crate::command::Command;
 use crate::map::FOUNDER;
+use crate::map::balancing::Tuning;
+use crate::map::command::Command;
 
 const A: Member = FOUNDER;
 const B: Member = Member { node: NodeId(2), ..A };
@@ -76,7 +76,7 @@ fn a_slot_is_handed_over_when_nothing_of_it_is_lent() {
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_of_loans_has_its_history() {
-    use crate::mutants::{Rule, fails_without};
+    use crate::testing::mutants::{Rule, fails_without};
 
     fails_without(Rule::Loans, what_is_lent_is_not_changed_meanwhile);
 }

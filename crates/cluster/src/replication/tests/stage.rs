@@ -15,14 +15,14 @@ use super::super::{
 };
 use super::counters::{Counters, effect};
 use super::world::announced;
-use crate::command::{Batch, Command};
-use crate::heartbeat::{Beat, Heartbeats, Reaction};
-use crate::lead::META_LEASE;
+use crate::failover::detector::{Beat, Heartbeats, Reaction};
+use crate::leader::META_LEASE;
+use crate::map::command::{Batch, Command};
+use crate::map::node::NodeName;
+use crate::map::slot_set::SlotSet;
+use crate::map::view::{Leases, View};
 use crate::map::{ClusterId, FOUNDER, Founding, Map, Settings};
-use crate::message::{Body, Message, Stamp};
-use crate::node::NodeName;
-use crate::slots::SlotSet;
-use crate::view::{Leases, View};
+use crate::replication::message::{Body, Message, Stamp};
 
 /// The Raft term of every entry.
 pub(super) const TERM: u64 = 2;

@@ -22,13 +22,13 @@ use super::super::{
 use super::answers::{Answer, Answers, check_generations, check_order};
 use super::counters::{Counters, KEYS, effect};
 use super::weather::{Profile, Weather};
-use crate::command::{Batch, Command};
-use crate::heartbeat::{Beat, Heartbeats, Reaction};
+use crate::failover::detector::{Beat, Heartbeats, Reaction};
+use crate::map::command::{Batch, Command};
+use crate::map::node::{Announcement, NodeName};
+use crate::map::slot_set::SlotSet;
+use crate::map::view::{Leases, View};
 use crate::map::{ClusterId, Founding, Map, Settings};
-use crate::message::{Message, Stamp};
-use crate::node::{Announcement, NodeName};
-use crate::slots::SlotSet;
-use crate::view::{Leases, View};
+use crate::replication::message::{Message, Stamp};
 
 /// Each node has one shard of four slots.
 const SHARDS: usize = 4096;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::*;
-use crate::client::answer::More;
 use crate::client::request::Words;
+use crate::client::response::More;
 
 const SECOND: Duration = Duration::from_secs(1);
 

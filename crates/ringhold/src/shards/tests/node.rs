@@ -4,15 +4,15 @@
 use std::sync::Arc;
 
 use ringhold_node::auth::Passwords;
-use ringhold_node::clients::{ClientRecord, Clients};
-use ringhold_node::held::Held;
+use ringhold_node::buffer_budget::Held;
+use ringhold_node::client_registry::{ClientRecord, Clients};
+use ringhold_node::dispatch::{Sessions, Turn};
 use ringhold_node::load::Load;
 use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::Session;
-use ringhold_node::shard_cell::ShardCell;
+use ringhold_node::shard::ShardCell;
 use ringhold_node::state::{Disabled, Newest, NodeState, Process, Tunables, http_fields};
 use ringhold_node::stats::Stats;
-use ringhold_node::turn::{Sessions, Turn};
 use ringhold_store::budget::Budget;
 use ringhold_store::hash::HashSeed;
 
@@ -148,7 +148,7 @@ fn what_holds_several_shards_is_seen_at_once_and_never_taken_back() {
             }
         });
         together(vec![write, read, count]);
-        let access = ringhold_node::cells::Access::each(&world.shards);
+        let access = ringhold_node::shard::access::Access::each(&world.shards);
         access.read_each(ShardCell::check_invariants);
     });
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use ringhold_cluster::codec::Decode as _;
-use ringhold_node::changes::{News, Position};
-use ringhold_node::client::{Freshness, Reading};
+use ringhold_node::client_policy::{Freshness, Reading};
+use ringhold_node::shard::invalidation::{News, Position};
 use ringhold_types::time::{Duration, Instant};
 
 use crate::cluster::name_of;

@@ -14,7 +14,7 @@ use super::{
     TRAILERS_LEN_MAX,
 };
 use crate::http::encode::Head;
-use crate::http::repeat::RepeatAnswer;
+use crate::http::prefix_cache::RepeatAnswer;
 
 /// Status, framing, whether the connection stays, and content of each response.
 type Meaning = (Vec<(u16, Framing, bool, String)>, Option<ResponseError>, bool);

@@ -5,7 +5,7 @@ use ringhold_types::prng::Prng;
 
 use super::super::weather::Fault;
 use super::{MS, Profile, What, World, announced, slots};
-use crate::command::Command;
+use crate::map::command::Command;
 
 impl World {
     pub(super) fn end_faults(&mut self) {

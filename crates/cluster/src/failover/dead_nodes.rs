@@ -1,0 +1,121 @@
+//! Declaring members dead that were silent for long (section 8.3).
+
+use std::collections::BTreeMap;
+
+use ringhold_types::id::Member;
+use ringhold_types::time::{Duration, Instant};
+
+use crate::failover::arbiter::FRESH;
+use crate::leader::META_DEAD;
+use crate::map::Map;
+use crate::map::command::Command;
+use crate::testing::coverage::mark;
+use crate::testing::mutants::{Rule, without};
+
+/// A leader whose own tick was later than this counts everybody's silence afresh.
+const LATE: Duration = META_DEAD.checked_div(4).expect("not by zero");
+
+/// A process that waits for a name asks for it much more often than this.
+const CLAIM_LASTS: Duration = Duration::from_secs(1);
+
+/// Since when each member may be called silent.
+#[derive(Debug)]
+pub(crate) struct Deaths {
+    /// Silence before this does not count: the election, or a tick that was late.
+    from: Instant,
+    ticked_at: Instant,
+    /// When each member was first seen in the map.
+    known: BTreeMap<Member, Instant>,
+    /// When too many were silent together last.
+    many_at: Option<Instant>,
+    /// When another process last asked for the name of a member.
+    claimed_at: BTreeMap<Member, Instant>,
+    /// Who is silent for [`META_DEAD`], and is left to an operator.
+    pub(crate) undeclared: Vec<Member>,
+}
+
+impl Deaths {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self {
+            from: now,
+            ticked_at: now,
+            known: BTreeMap::new(),
+            many_at: None,
+            claimed_at: BTreeMap::new(),
+            undeclared: Vec::new(),
+        }
+    }
+
+    /// Notes that another process waits for the name of `member`.
+    pub(crate) fn claim(&mut self, now: Instant, member: Member) {
+        self.claimed_at.insert(member, now);
+    }
+
+    /// Notes that time went on; called before anything is judged.
+    pub(crate) fn tick(&mut self, now: Instant, map: &Map) {
+        if now.since(self.ticked_at) > LATE && !without(Rule::LateLeader) {
+            self.from = now;
+        }
+        self.ticked_at = now;
+        self.known.retain(|member, _| map.is_alive(*member));
+        self.claimed_at.retain(|_, at| now.since(*at) < CLAIM_LASTS);
+        for member in map.members() {
+            let known = if without(Rule::ClocksAfresh) { Instant(0) } else { now };
+            self.known.entry(member).or_insert(known);
+        }
+    }
+
+    /// Proposes the death of those who are silent for [`META_DEAD`], unless too many are, or they may serve without a metadata lease.
+    pub(crate) fn declare(
+        &mut self,
+        now: Instant,
+        (map, term): (&Map, u64),
+        heard: impl Fn(Member) -> Option<Instant>,
+        commands: &mut Vec<Command>,
+    ) {
+        let since = |member: Member| {
+            let known = self.known.get(&member).copied().unwrap_or(now);
+            heard(member).unwrap_or_default().max(self.from).max(known)
+        };
+        let live: Vec<Member> = map.members().collect();
+        let silent_max = (live.len() / 3).max(1);
+        let mut is_stuck = false;
+        let (mut dead, mut undeclared) = (Vec::new(), Vec::new());
+        for &member in &live {
+            let silent_since = since(member);
+            if now.since(silent_since) <= META_DEAD {
+                continue;
+            }
+            if !map.is_leased(member) {
+                undeclared.push(member);
+                continue;
+            }
+            // Those who fell silent in the same window. One whose successor is here was replaced, not cut off.
+            let together = live.iter().filter(|&&other| {
+                let other_since = since(other);
+                now.since(other_since) > FRESH
+                    && other_since.after(META_DEAD) > silent_since
+                    && !self.claimed_at.contains_key(&other)
+            });
+            if together.count() > silent_max && !without(Rule::ManySilent) {
+                is_stuck = true;
+                undeclared.push(member);
+            } else {
+                dead.push(member);
+            }
+        }
+        self.undeclared = undeclared;
+        if is_stuck {
+            mark("death.too-many");
+            self.many_at = Some(now);
+        }
+        let has_rested = self.many_at.is_none_or(|at| now.since(at) > META_DEAD);
+        if has_rested || without(Rule::SilenceAfresh) {
+            let declared = dead.into_iter().map(|member| {
+                mark("death.declared");
+                Command::DeclareDead { member, term: Some(term) }
+            });
+            commands.extend(declared);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Why a slot is where it is: what the ring alone says of it, and what came before that.
+
+use ringhold_ring::node::Node;
+use ringhold_ring::points::natural_owners;
+use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
+
+use super::migration::ring_node;
+use crate::map::Map;
+
+/// The owners that `slot` would have if the ring alone decided, the primary first: the next nodes clockwise that take data.
+/// Placement also evens out shares, and leaves copies where they are. It makes a ring: nothing for a hot path.
+#[must_use]
+pub fn natural(map: &Map, slot: Slot) -> Vec<Member> {
+    let takers: Vec<_> =
+        map.nodes().filter(|(_, record)| record.is_alive && record.takes_data()).collect();
+    let nodes: Vec<Node<'_>> = takers.iter().map(|(_, record)| ring_node(record)).collect();
+    let owners = natural_owners(&nodes, map.settings.replicas, slot).unwrap_or_default();
+    let takers = owners.iter().filter_map(|node| takers.get(node.index()));
+    takers.map(|(id, record)| record.member(*id)).collect()
+}
+
+/// Why `slot` is where it is, for people, given its [`natural`] owners.
+#[must_use]
+pub fn reason(map: &Map, slot: Slot, natural: &[Member]) -> String {
+    let config = map.slot(slot);
+    let name = |member: &Member| {
+        map.node(member.node).map_or_else(String::new, |record| record.name.as_str().to_owned())
+    };
+    let names = |members: &[Member]| members.iter().map(name).collect::<Vec<_>>().join(" and ");
+    let coming: Vec<Member> = config.filling.iter().map(|filling| filling.member).collect();
+    let passed: Vec<Member> =
+        natural.iter().filter(|member| !config.isr.contains(member)).copied().collect();
+    let first = natural.first().filter(|first| config.primary != Some(**first));
+    if !config.isr.iter().any(|member| map.is_alive(*member)) {
+        "no node that has a copy is alive".to_owned()
+    } else if !map.balancing.owners_of(slot).is_empty() {
+        "moved by the balancer, because of load or memory".to_owned()
+    } else if !coming.is_empty() {
+        format!("a copy is on its way to {}", names(&coming))
+    } else if !passed.is_empty() {
+        let names = names(&passed);
+        format!("next on the ring: {names}; equal shares, and copies that stay, come before that")
+    } else if let Some(first) = first {
+        let name = name(first);
+        format!(
+            "next on the ring, {name} first; equal shares, and primaries that stay, come before that"
+        )
+    } else {
+        "next on the ring".to_owned()
+    }
+}

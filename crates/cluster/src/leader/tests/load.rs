@@ -1,0 +1,530 @@
+//! Load moves from busy nodes to others, comes to rest, and says why.
+
+use std::collections::BTreeMap;
+
+use ringhold_types::prng::Prng;
+
+use super::*;
+use crate::balancer::planner::Scales;
+use crate::balancer::report::{Cost, LoadReport, SlotCost};
+use crate::map::balancing::{Cause, Decision, Means, Outcome, Tuning};
+
+/// A processor has so many nanoseconds a second.
+const CORE: u64 = 1_000_000_000;
+
+/// What slots cost whoever is their primary, in nanoseconds a second.
+type Costs = BTreeMap<Slot, u64>;
+
+fn slot(number: u16) -> Slot {
+    Slot::new(number).expect("there is one")
+}
+
+/// The load of a cluster in which each node has a processor and its memory is half full.
+fn reports(map: &Map, costs: &Costs) -> BTreeMap<Member, LoadReport> {
+    let of = |member: Member| {
+        let its = costs.iter().filter(|(slot, _)| map.slot(**slot).primary == Some(member));
+        let told = |(&slot, &cpu): (&Slot, &u64)| SlotCost {
+            slot,
+            cost: Cost { cpu, bytes: cpu, operations: cpu },
+            len: 1000,
+        };
+        let slots = its.map(told).collect();
+        let (used, limit) = (1 << 29, 1 << 30);
+        let (rest, elsewhere) = (Cost::default(), Cost::default());
+        LoadReport { at_ms: 1, capacity: 1000, used, limit, rest, elsewhere, slots }
+    };
+    map.members().map(|member| (member, of(member))).collect()
+}
+
+fn scales(map: &Map, reports: &BTreeMap<Member, LoadReport>) -> Scales {
+    let told = reports.iter().map(|(member, report)| (*member, report)).collect();
+    Scales::new(map, &told, &SlotSet::default()).expect("all have told their load")
+}
+
+impl Led {
+    /// Lets seconds pass in which every node tells its load and does what the leader wants; the decisions that were made.
+    fn bear(&mut self, seconds: u64, costs: &Costs) -> Vec<Decision> {
+        let known = self.map.balancing.next();
+        for second in 0..seconds {
+            let members: Vec<Member> = self.map.members().collect();
+            if second % 2 == 0 {
+                for (member, mut report) in reports(&self.map, costs) {
+                    report.at_ms = self.now.0 / 1_000_000;
+                    self.lead.take_load(self.now, member, report);
+                }
+            }
+            for _ in 0..20 {
+                let out = self.pass(Duration::from_millis(50), &members);
+                self.obey(out);
+            }
+        }
+        let decisions = self.map.balancing.decisions.iter();
+        decisions.filter(|decision| decision.number >= known).cloned().collect()
+    }
+
+    /// Lets a second pass in which every node tells its load, and nobody is filled or hands over.
+    fn bear_unfilled(&mut self, costs: &Costs) {
+        for (member, mut report) in reports(&self.map, costs) {
+            report.at_ms = self.now.0 / 1_000_000;
+            self.lead.take_load(self.now, member, report);
+        }
+        let members: Vec<Member> = self.map.members().collect();
+        let out = self.pass(Duration::from_secs(1), &members);
+        out.commands.into_iter().for_each(|command| self.apply(command));
+    }
+
+    fn top(&self, costs: &Costs) -> u32 {
+        scales(&self.map, &reports(&self.map, costs)).top()
+    }
+}
+
+fn cluster(nodes: u32, slots: u16) -> Led {
+    let mut led = Led::with_slots(nodes, slots);
+    let all: Vec<Member> = led.map.members().collect();
+    led.settle(&all);
+    led
+}
+
+/// Costs as of keys that are asked for by Zipf's law, `all` together.
+fn skewed(slots: u16, all: u64, seed: u64) -> Costs {
+    let mut prng = Prng::new(seed);
+    let mut order: Vec<u16> = (0..slots).collect();
+    for last in (1..order.len()).rev() {
+        order.swap(last, usize::try_from(prng.below(last as u64 + 1)).expect("an index"));
+    }
+    let sum: u64 = (1..=u64::from(slots)).map(|rank| 1_000_000 / rank).sum();
+    let ranks = order.into_iter().zip(1u64..);
+    ranks.map(|(number, rank)| (slot(number), 1_000_000 / rank * all / sum)).collect()
+}
+
+#[test]
+fn a_static_load_is_evened_out_and_nothing_moves_after_that() {
+    for seed in 0..8 {
+        let mut led = cluster(3 + u32::try_from(seed % 4).expect("few"), 2000);
+        let costs = skewed(2000, CORE, seed);
+        let before = led.top(&costs);
+        let decisions = led.bear(60, &costs);
+        let after = led.top(&costs);
+        let nodes = u32::try_from(led.map.members().count()).expect("few");
+        let heaviest = costs.values().max().expect("there are some") * 1000 / CORE;
+        let least = (u32::try_from(heaviest).expect("a part") * nodes).max(1000);
+        assert!(
+            after <= 1100.max(least * 105 / 100),
+            "seed {seed}: {before} to {after} of {least}"
+        );
+        let mut moved = SlotSet::default();
+        for decision in &decisions {
+            assert!(decision.chosen.level <= decision.before(), "it gets better");
+            for slot in decision.shifts.iter().flat_map(|shift| shift.slots.iter()) {
+                assert!(!moved.contains(slot), "{slot:?} moves once");
+                moved.insert(slot);
+            }
+        }
+        let last = decisions.iter().rfind(|decision| decision.chosen.means != Means::Nothing);
+        if let Some(last) = last {
+            let measured = last.outcome.expect("what came of it was measured");
+            let Outcome::Measured { level } = measured else { panic!("nothing disturbed it") };
+            assert!(level.abs_diff(last.chosen.level) <= 1, "{level} of {:?}", last.chosen);
+        }
+        assert_eq!(led.bear(150, &costs), [], "seed {seed}: it has come to rest");
+    }
+}
+
+#[test]
+fn hand_overs_come_near_the_best_there_are() {
+    let (mut sum, mut worst) = (0, 0);
+    for seed in 0..200 {
+        let led = cluster(3, 11);
+        let mut prng = Prng::new(seed);
+        let costs: Costs = (0..11).map(|it| (slot(it), 1000 + prng.below(CORE / 10))).collect();
+        let told = reports(&led.map, &costs);
+        let (decision, _) = scales(&led.map, &told).decide(Cause::Load, (1, 1));
+        let best = (0..1u32 << 11).map(|choice| {
+            let mut loads = [0; 3];
+            for (slot, cost) in &costs {
+                let of = &led.map.slot(*slot).isr;
+                let owner = of[usize::from(choice >> slot.number() & 1 == 1)].node.0;
+                loads[usize::try_from(owner - 1).expect("an index")] += cost;
+            }
+            let most = loads.iter().max().copied().unwrap_or(0);
+            u32::try_from(most * 3000 / costs.values().sum::<u64>()).expect("a part")
+        });
+        let best = best.min().expect("there are choices");
+        let of_best = decision.chosen.level * 1000 / best.max(1030);
+        (sum, worst) = (sum + of_best, worst.max(of_best));
+    }
+    assert!(sum / 200 <= 1020 && worst <= 1150, "{} on average, {worst} at worst", sum / 200);
+}
+
+#[test]
+fn a_node_that_can_do_half_gets_half() {
+    let mut led = cluster(3, 3000);
+    let costs: Costs = (0..3000).map(|number| (slot(number), CORE / 3000)).collect();
+    let told = |led: &Led| {
+        let mut told = reports(&led.map, &costs);
+        told.get_mut(&member(2)).expect("it is there").capacity = 500;
+        told
+    };
+    let (decision, overrides) = scales(&led.map, &told(&led)).decide(Cause::Load, (1, 1));
+    assert!(decision.before() > 1600 && decision.chosen.level <= 1040, "{decision:?}");
+    let (decision, as_of) = (Box::new(decision), led.map.idx);
+    led.apply(Command::BalancerRecord { decision, overrides, as_of });
+    led.settle(&[FOUNDER, member(2), member(3)]);
+    assert!(scales(&led.map, &told(&led)).top() <= 1040);
+}
+
+#[test]
+fn a_slot_that_is_too_much_alone_stands_in_nobody_elses_way() {
+    let mut led = cluster(6, 3000);
+    // One slot has a third of everything, and another node has twice as much as others.
+    let mut costs: Costs = (0..3000).map(|number| (slot(number), CORE / 3000)).collect();
+    costs.insert(slot(7), CORE / 2);
+    let loaded =
+        led.map.slots().find(|it| led.map.slot(*it).primary != led.map.slot(slot(7)).primary);
+    let loaded = led.map.slot(loaded.expect("there are others")).primary;
+    costs
+        .iter_mut()
+        .filter(|(slot, _)| led.map.slot(**slot).primary == loaded)
+        .for_each(|(_, it)| *it *= 2);
+    led.bear(90, &costs);
+    let mut levels: Vec<u32> =
+        scales(&led.map, &reports(&led.map, &costs)).levels().map(|(_, level)| level).collect();
+    levels.sort_unstable();
+    assert!(levels[5] > 1500 && levels[4] <= 1030, "{levels:?}");
+    let decisions = &led.map.balancing.decisions;
+    assert!(decisions.iter().any(|it| it.heaviest == Some(slot(7))), "{decisions:?}");
+    assert!(decisions.iter().filter(|it| it.chosen.means == Means::Nothing).count() <= 1);
+}
+
+#[test]
+fn without_backups_data_moves() {
+    let mut led = cluster(3, 3000);
+    led.apply(Command::SetCluster { settings: Settings { replicas: 1, ..Settings::STANDARD } });
+    led.settle(&[FOUNDER, member(2), member(3)]);
+    let costs = skewed(3000, CORE, 4);
+    let before = led.top(&costs);
+    led.bear(90, &costs);
+    assert!(before > 1100 && led.top(&costs) <= 1100, "{before} to {}", led.top(&costs));
+}
+
+#[test]
+fn slots_that_their_new_node_has_no_room_for_stay_where_they_are() {
+    let mut led = cluster(3, 3000);
+    led.apply(Command::SetCluster { settings: Settings { replicas: 1, ..Settings::STANDARD } });
+    let all = [FOUNDER, member(2), member(3)];
+    led.settle(&all);
+    let costs = skewed(3000, CORE, 4);
+    let before: Vec<_> = led.map.slots().map(|slot| led.map.slot(slot).primary).collect();
+    (0..120).for_each(|_| led.bear_unfilled(&costs));
+    let decisions = &led.map.balancing.decisions;
+    assert!(decisions[0].shifts.iter().any(|shift| shift.is_copied), "{decisions:?}");
+    assert_eq!(decisions[0].outcome, Some(Outcome::GivenUp));
+    let after: Vec<_> = led.map.slots().map(|slot| led.map.slot(slot).primary).collect();
+    assert_eq!(before, after);
+    // Once there is room it begins anew.
+    led.bear(240, &costs);
+    let last = led.map.balancing.decisions.iter().rev().find_map(|decision| decision.outcome);
+    assert!(matches!(last, Some(Outcome::Measured { .. })), "{last:?}");
+    assert!(led.top(&costs) <= 1100, "{}", led.top(&costs));
+}
+
+#[test]
+fn a_pause_ends_what_is_under_way() {
+    let mut led = cluster(3, 3000);
+    led.apply(Command::SetCluster { settings: Settings { replicas: 1, ..Settings::STANDARD } });
+    let all = [FOUNDER, member(2), member(3)];
+    led.settle(&all);
+    let costs = skewed(3000, CORE, 4);
+    let before: Vec<_> = led.map.slots().map(|slot| led.map.slot(slot).primary).collect();
+    while led.map.balancing.decisions.is_empty()
+        || led.map.configs().all(|it| it.0.filling.is_empty())
+    {
+        led.bear_unfilled(&costs);
+    }
+    let tuning = Tuning { is_on: false, ..Tuning::STANDARD };
+    led.apply(Command::SetBalancer { tuning });
+    (0..2).for_each(|_| led.bear_unfilled(&costs));
+    assert_eq!(led.map.balancing.decisions[0].outcome, Some(Outcome::Cancelled));
+    assert_eq!(led.bear(60, &costs), [], "it is paused");
+    let after: Vec<_> = led.map.slots().map(|slot| led.map.slot(slot).primary).collect();
+    assert_eq!(before, after);
+    led.apply(Command::SetBalancer { tuning: Tuning::STANDARD });
+    led.bear(90, &costs);
+    assert!(led.top(&costs) <= 1100, "{}", led.top(&costs));
+}
+
+#[test]
+fn what_came_of_a_decision_is_not_told_when_nodes_came_or_went_meanwhile() {
+    let costs = skewed(1000, CORE, 5);
+    for is_new_leader in [false, true] {
+        let mut led = cluster(4, 1000);
+        while led.map.balancing.decisions.is_empty() {
+            led.bear(1, &costs);
+        }
+        if is_new_leader {
+            // It has not seen who went.
+            let state = NodeState::Draining;
+            led.apply(Command::SetNode { node: NodeId(2), state, weight: Weight::ONE });
+            led.lead = Lead::new(led.now, FOUNDER, TERM);
+        } else {
+            let (name, announced) = (NodeName::new("n5").expect("a name"), Box::new(announced(5)));
+            led.apply(Command::Register { name, after: Incarnation(0), announced });
+        }
+        led.bear(60, &costs);
+        let first = &led.map.balancing.decisions[0];
+        assert_eq!(first.outcome, Some(Outcome::Disturbed), "{is_new_leader}");
+    }
+}
+
+#[test]
+fn a_decision_copies_as_much_as_it_may() {
+    let mut led = cluster(3, 3000);
+    led.apply(Command::SetCluster { settings: Settings { replicas: 1, ..Settings::STANDARD } });
+    led.settle(&[FOUNDER, member(2), member(3)]);
+    let costs = skewed(3000, CORE, 4);
+    for (copies_max, rate) in [(3, u64::MAX), (256, 400)] {
+        let tuning = Tuning { copies_max, rate, ..Tuning::STANDARD };
+        led.apply(Command::SetBalancer { tuning });
+        let (decision, _) =
+            scales(&led.map, &reports(&led.map, &costs)).decide(Cause::Load, (1, 1));
+        let copied: usize = decision.shifts.iter().map(|shift| shift.slots.len()).sum();
+        // A slot has 1000 bytes, and what it costs is measured for ten seconds.
+        assert!((1..=4).contains(&copied), "{copied}");
+        assert!(copied <= 3 || copies_max > 3);
+        assert_eq!(decision.chosen.len, 1000 * copied as u64);
+    }
+}
+
+#[test]
+fn memory_that_cannot_be_relieved_keeps_nobody_from_load() {
+    let mut led = cluster(3, 3000);
+    let costs = skewed(3000, CORE, 4);
+    // Two copies of each slot are on three nodes: what one has too much of fits nowhere else.
+    let full = |report: &mut LoadReport| report.used = report.limit * 95 / 100;
+    let (number, at_ms) = (led.map.balancing.next(), led.now.0 / 1_000_000);
+    let mut told = reports(&led.map, &costs);
+    told.get_mut(&FOUNDER).map(full).expect("it is there");
+    let (mut decision, _) = scales(&led.map, &told).decide(Cause::Memory, (number, at_ms));
+    assert_eq!(decision.cause, Cause::Memory);
+    decision.outcome = Some(Outcome::GivenUp);
+    let (decision, overrides) = (Box::new(decision), Vec::new());
+    led.apply(Command::BalancerRecord { decision, overrides, as_of: led.map.idx });
+    for _ in 0..40 {
+        for (member, mut report) in reports(&led.map, &costs) {
+            report.at_ms = led.now.0 / 1_000_000;
+            if member == FOUNDER {
+                full(&mut report);
+            }
+            led.lead.take_load(led.now, member, report);
+        }
+        let out = led.pass(Duration::from_secs(1), &[FOUNDER, member(2), member(3)]);
+        led.obey(out);
+    }
+    let decisions = &led.map.balancing.decisions;
+    assert!(decisions.iter().any(|it| it.cause == Cause::Load), "{decisions:?}");
+}
+
+#[test]
+fn copies_are_in_different_zones_whatever_the_load_is() {
+    let mut led = cluster(4, 2000);
+    for node in 1..=4 {
+        let zone = if node % 2 == 0 { "even" } else { "odd" };
+        led.apply(Command::SetZone { node: NodeId(node), zone: zone.into() });
+    }
+    let all: Vec<Member> = led.map.members().collect();
+    led.settle(&all);
+    let zone = |led: &Led, member: &Member| {
+        led.map.node(member.node).expect("it is there").announced.zone.to_string()
+    };
+    // All of it is one node's, and of the slots that it shares with one other.
+    let pair = led.map.slot(slot(0)).isr.clone();
+    let is_theirs = |slot: &Slot| led.map.slot(*slot).isr.iter().all(|it| pair.contains(it));
+    let costs: Costs = led.map.slots().filter(is_theirs).map(|slot| (slot, 1_000_000)).collect();
+    let before = led.top(&costs);
+    let decisions = led.bear(120, &costs);
+    let is_copied = decisions.iter().flat_map(|it| &it.shifts).any(|shift| shift.is_copied);
+    assert!(is_copied && led.top(&costs) < before, "{before} to {}", led.top(&costs));
+    for slot in led.map.slots() {
+        let zones: BTreeSet<String> =
+            led.map.slot(slot).isr.iter().map(|member| zone(&led, member)).collect();
+        assert_eq!(zones.len(), 2, "{slot:?}");
+    }
+}
+
+/// The loads of a cluster whose clients all ask one node, which sends on what others have: that takes so many hundredths of what executing it does.
+fn by_one_door(map: &Map, costs: &Costs, hundredths: u64) -> BTreeMap<Member, LoadReport> {
+    let mut told = reports(map, costs);
+    let others = costs.iter().filter(|(slot, _)| map.slot(**slot).primary != Some(FOUNDER));
+    let cpu = others.map(|(_, cost)| cost * hundredths / 100).sum();
+    let founder = told.get_mut(&FOUNDER).expect("it is there");
+    founder.elsewhere = Cost { cpu, bytes: 0, operations: 0 };
+    founder.rest = founder.elsewhere;
+    told
+}
+
+#[test]
+fn who_sends_on_what_it_does_not_have_is_not_relieved_by_having_less() {
+    for (hundredths, helps) in [(150, false), (20, true)] {
+        let mut led = cluster(3, 3000);
+        let costs: Costs = (0..3000).map(|number| (slot(number), CORE / 6000)).collect();
+        let top = |led: &Led| scales(&led.map, &by_one_door(&led.map, &costs, hundredths)).top();
+        let all = [FOUNDER, member(2), member(3)];
+        let (before, mut moved) = (top(&led), SlotSet::default());
+        for _ in 0..200 {
+            for (member, mut report) in by_one_door(&led.map, &costs, hundredths) {
+                report.at_ms = led.now.0 / 1_000_000;
+                led.lead.take_load(led.now, member, report);
+            }
+            let out = led.pass(Duration::from_secs(1), &all);
+            led.obey(out);
+        }
+        for shift in led.map.balancing.decisions.iter().flat_map(|it| &it.shifts) {
+            moved.extend(&shift.slots);
+        }
+        let after = top(&led);
+        assert_eq!(!moved.is_empty(), helps, "{hundredths}: {before} to {after}");
+        assert!(if helps { after <= 1100 } else { after == before }, "{before} to {after}");
+        let last = led.map.balancing.decisions.last().expect("it looked for something");
+        assert!(last.outcome.is_none_or(|it| it != Outcome::GivenUp));
+    }
+}
+
+#[test]
+fn requests_without_a_key_keep_no_slot_where_it_is() {
+    let led = cluster(3, 3000);
+    let mut costs: Costs = (0..3000).map(|number| (slot(number), CORE / 9000)).collect();
+    let its = costs.iter_mut().filter(|(slot, _)| led.map.slot(**slot).primary == Some(FOUNDER));
+    its.for_each(|(_, cost)| *cost *= 3);
+    let mut told = reports(&led.map, &costs);
+    let founder = told.get_mut(&FOUNDER).expect("it is there");
+    founder.rest = Cost { cpu: founder.sum().cpu / 4, bytes: 0, operations: 0 };
+    let (decision, _) = scales(&led.map, &told).decide(Cause::Load, (1, 1));
+    assert!(decision.before() > 1500 && decision.chosen.level <= 1040, "{decision:?}");
+}
+
+#[test]
+fn what_does_not_help_is_tried_seldom() {
+    let mut led = cluster(3, 3000);
+    let costs: Costs = (0..3000).map(|number| (slot(number), CORE / 6000)).collect();
+    let all = [FOUNDER, member(2), member(3)];
+    for _ in 0..600 {
+        let told = reports(&led.map, &costs);
+        let others = told.iter().filter(|(member, _)| **member != FOUNDER);
+        let others: u64 = others.map(|(_, report)| report.sum().cpu).sum();
+        for (member, mut report) in told {
+            report.at_ms = led.now.0 / 1_000_000;
+            // Whatever the founder has, it has two fifths of all load.
+            let each = others * 2 / 3 / report.slots.len() as u64;
+            if member == FOUNDER {
+                report.slots.iter_mut().for_each(|of| of.cost.cpu = each);
+            }
+            led.lead.take_load(led.now, member, report);
+        }
+        let out = led.pass(Duration::from_secs(1), &all);
+        led.obey(out);
+    }
+    let decisions = &led.map.balancing.decisions;
+    assert!((2..=6).contains(&decisions.len()), "{} in ten minutes", decisions.len());
+}
+
+#[test]
+fn a_load_that_changes_right_after_a_decision_is_evened_out_too() {
+    // To one that is much more for the busiest node, and to one that is as much for it.
+    for tenths in [60, 26] {
+        changes_to(tenths);
+    }
+}
+
+fn changes_to(tenths: u64) {
+    let mut led = cluster(3, 3000);
+    let ours: Vec<Slot> =
+        led.map.slots().filter(|it| led.map.slot(*it).primary == Some(FOUNDER)).collect();
+    // Some of one node's slots cost more than others.
+    let hot = |part: usize, tenths: u64| -> Costs {
+        let mut costs: Costs = (0..3000).map(|number| (slot(number), CORE / 9000)).collect();
+        ours.iter().skip(part).step_by(2).for_each(|slot| {
+            costs.insert(*slot, CORE / 90_000 * tenths).expect("it is there");
+        });
+        costs
+    };
+    while led.bear(1, &hot(0, 20)).is_empty() {}
+    let others = hot(1, tenths);
+    let before = led.top(&others);
+    led.bear(45, &others);
+    assert!(before > 1250 && led.top(&others) <= 1100, "{before} to {}", led.top(&others));
+}
+
+#[test]
+fn who_does_not_know_all_loads_decides_nothing() {
+    let mut led = cluster(3, 100);
+    let costs = skewed(100, CORE, 1);
+    let all = [FOUNDER, member(2), member(3)];
+    for _ in 0..60 {
+        let mut told = reports(&led.map, &costs);
+        // More than the processor has: its clock jumped.
+        told.get_mut(&member(3)).expect("it is there").rest.cpu = 100 * CORE;
+        for (member, report) in told {
+            led.lead.take_load(led.now, member, report);
+        }
+        let out = led.pass(Duration::from_secs(1), &all);
+        assert!(out.commands.is_empty(), "{:?}", out.commands);
+    }
+    assert!(!led.bear(30, &costs).is_empty(), "once all is known there is something to do");
+}
+
+#[test]
+fn a_new_leader_goes_on_from_what_was_decided() {
+    let mut led = cluster(4, 1000);
+    let costs = skewed(1000, CORE, 5);
+    let first = led.bear(20, &costs);
+    assert!(!first.is_empty(), "it has begun");
+    led.lead = Lead::new(led.now, FOUNDER, TERM);
+    let second = led.bear(50, &costs);
+    let moved = |decisions: &[Decision], slot| decisions.iter().any(|it| it.has_moved(slot));
+    assert!(!led.map.slots().any(|slot| moved(&first, slot) && moved(&second, slot)));
+    assert!(led.map.balancing.decisions[0].outcome.is_some(), "what came of it is told");
+}
+
+#[test]
+fn slots_stay_where_the_balancer_put_them_when_nodes_come_and_go() {
+    let mut led = cluster(3, 1000);
+    let costs = skewed(1000, CORE, 3);
+    led.bear(60, &costs);
+    let placed = led.map.balancing.overrides.clone();
+    assert!(!placed.is_empty());
+    let (name, announced) = (NodeName::new("n4").expect("a name"), Box::new(announced(4)));
+    led.apply(Command::Register { name, after: Incarnation(0), announced });
+    led.settle(&[FOUNDER, member(2), member(3), member(4)]);
+    for of in &placed {
+        let is_there =
+            |slot: Slot| led.map.slot(slot).primary.map(|it| it.node) == Some(of.owners[0]);
+        assert!(of.slots.iter().all(is_there));
+    }
+    let state = NodeState::Draining;
+    led.apply(Command::SetNode { node: NodeId(2), state, weight: Weight::ONE });
+    led.settle(&[FOUNDER, member(2), member(3), member(4)]);
+    assert_eq!(led.copies(member(2)), 0, "who leaves keeps nothing");
+}
+
+#[test]
+fn memory_is_relieved_where_others_have_room() {
+    let led = cluster(3, 300);
+    let costs: Costs = (0..300).map(|number| (slot(number), 1)).collect();
+    let mut told = reports(&led.map, &costs);
+    for report in told.values_mut() {
+        (report.used, report.limit) = (200_000, 210_000);
+        report.slots.iter_mut().for_each(|of| of.len = 1000);
+    }
+    assert_eq!(scales(&led.map, &told).causes().next(), None, "nobody has room");
+    told.get_mut(&member(3)).expect("it is there").limit = 420_000;
+    let scales = scales(&led.map, &told);
+    assert_eq!(scales.causes().next(), Some(Cause::Memory));
+    let (decision, _) = scales.decide(Cause::Memory, (1, 1));
+    let moved = decision.shifts.iter().map(|shift| shift.slots.len()).sum::<usize>();
+    let limit = 16 * usize::try_from(Tuning::STANDARD.copies_max).expect("few");
+    assert!(decision.shifts.iter().all(|shift| shift.is_copied && shift.to == NodeId(3)));
+    assert!((1..=limit).contains(&moved), "{moved}");
+    assert_eq!(decision.chosen.len, 1000 * moved as u64);
+    let fullest = decision.figures.iter().map(|figure| figure.predicted).max();
+    assert!(fullest.is_some_and(|level| level <= 800), "{fullest:?}");
+}

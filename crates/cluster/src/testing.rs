@@ -1,0 +1,4 @@
+//! Instrumentation for the simulator: coverage marks and switchable protocol rules.
+
+pub mod coverage;
+pub mod mutants;

@@ -1,0 +1,157 @@
+//! What an error of RESP is in the words of HTTP, so that a client decides the same whichever it speaks.
+
+use super::Heard;
+
+/// A refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Refused {
+    /// The status that HTTP has for it.
+    pub status: u16,
+    /// The stable name of the problem, as in HTTP.
+    pub code: &'static str,
+    /// Whether the node looks at nothing else that comes on the connection.
+    pub is_last: bool,
+}
+
+impl From<Refused> for Heard {
+    fn from(refused: Refused) -> Self {
+        Self::Status(refused.status)
+    }
+}
+
+/// How an error begins, with status and code.
+type Start = (&'static str, u16, &'static str);
+
+/// The first that fits counts.
+const KNOWN: &[Start] = &[
+    ("ERR update version is stale", 412, "precondition-failed"),
+    ("ERR value is not an integer", 409, "not-an-integer"),
+    ("ERR increment or decrement would overflow", 409, "overflow"),
+    ("ERR STALEFOR needs a time to live", 400, "missing-ttl"),
+    ("ERR invalid expire time", 400, "bad-ttl"),
+    ("ERR value of ", 413, "value-too-large"),
+    ("ERR string exceeds maximum allowed size", 413, "value-too-large"),
+    ("ERR key of ", 413, "key-too-long"),
+    ("ERR there are ", 507, "too-many-namespaces"),
+    ("OOM ", 507, "no-room"),
+    ("INDOUBT ", 504, "in-doubt"),
+    ("TRYAGAIN there is no room", 503, "no-room-now"),
+    ("TRYAGAIN ", 503, "not-served"),
+    ("CLUSTERDOWN ", 503, "cluster-down"),
+    ("NOREPLICAS ", 503, "too-few-copies"),
+    // No node of ours says these on the view where any has all keys; nothing was done then either.
+    ("MOVED ", 503, "not-served"),
+    ("ASK ", 503, "not-served"),
+    ("LOADING ", 503, "not-served"),
+    ("MASTERDOWN ", 503, "not-served"),
+    ("READONLY ", 503, "not-served"),
+    ("NOAUTH ", 401, "unauthorized"),
+    ("WRONGPASS ", 401, "unauthorized"),
+    ("ERR unknown command", 501, "unknown-command"),
+];
+
+/// Those with which a node closes the connection.
+const LAST: &[Start] = &[
+    ("TRYAGAIN too many bytes", 503, "too-much-in-flight"),
+    ("ERR max number of clients", 503, "too-many-connections"),
+    ("ERR the command comes too slowly", 408, "request-too-slow"),
+    ("ERR Protocol error: unauthenticated ", 401, "unauthorized"),
+    ("ERR Protocol error: invalid bulk length", 413, "value-too-large"),
+    ("ERR Protocol error: ", 400, "bad-command"),
+];
+
+/// Reads an error, without its `-` and line break.
+#[must_use]
+pub fn refused(error: &[u8]) -> Refused {
+    let is_it = |(start, ..): &&Start| error.starts_with(start.as_bytes());
+    let find = |known: &'static [Start]| known.iter().find(is_it).copied();
+    if let Some((_, status, code)) = find(LAST) {
+        return Refused { status, code, is_last: true };
+    }
+    let (_, status, code) = find(KNOWN).unwrap_or(("", 400, "bad-command"));
+    Refused { status, code, is_last: false }
+}
+
+/// The text of an error without its code, if that says nothing: `ERR`, or a word of capitals that has become a code of HTTP.
+#[must_use]
+pub fn detail(error: &[u8]) -> &[u8] {
+    let end = error.iter().position(|byte| !byte.is_ascii_uppercase());
+    match end.map(|end| error.split_at(end)) {
+        Some(([_, _, ..], [b' ', rest @ ..])) => rest,
+        _ => error,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringhold_store::entry::UpdateError;
+    use ringhold_wire::resp::decode::DecodeError;
+
+    use super::*;
+    use crate::commands::{self, Failure, http};
+    use crate::output::Output;
+    use crate::session::reply_queue::Fault;
+
+    /// What a node writes, without `-` and line break.
+    fn written(write: impl FnOnce(&mut Output)) -> Vec<u8> {
+        let mut out = Output::default();
+        write(&mut out);
+        out.bytes[1..out.bytes.len() - 2].to_vec()
+    }
+
+    #[test]
+    fn errors_mean_what_http_says_of_the_same() {
+        let fault = |fault| written(|out| commands::fault(fault, out));
+        for (error, http) in [
+            (fault(Fault::InDoubt), http::in_doubt()),
+            (fault(Fault::NotServed), http::not_served()),
+            (fault(Fault::Down), http::down()),
+            (fault(Fault::TooFewCopies), http::too_few_copies()),
+            (written(commands::crowded), http::crowded()),
+            (written(commands::too_slow), http::too_slow()),
+            (b"ERR max number of clients reached".to_vec(), http::too_many_connections()),
+        ] {
+            let Refused { status, code, is_last } = refused(&error);
+            assert_eq!((status, code), (http.status, http.code));
+            assert_eq!(is_last, http.used.is_none(), "{code}");
+        }
+        for (failure, status, code) in [
+            (UpdateError::Full { retry: true }.into(), 503, "no-room-now"),
+            (UpdateError::Full { retry: false }.into(), 507, "no-room"),
+            (UpdateError::TooManySpaces { max: 64 }.into(), 507, "too-many-namespaces"),
+            (UpdateError::TooLarge { len: 2, max: 1 }.into(), 413, "value-too-large"),
+            (UpdateError::KeyTooLong { len: 2, max: 1 }.into(), 413, "key-too-long"),
+            (Failure::NOT_INTEGER, 409, "not-an-integer"),
+            (Failure::OVERFLOW, 409, "overflow"),
+            (Failure::SYNTAX, 400, "bad-command"),
+        ] {
+            let Failure(text) = failure;
+            let told = refused(text.as_bytes());
+            assert_eq!(told, Refused { status, code, is_last: false }, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_breaks_the_protocol_is_the_last_that_is_looked_at() {
+        for (error, status, code) in [
+            (DecodeError::BadArgLen, 413, "value-too-large"),
+            (DecodeError::UnauthenticatedArgLen, 401, "unauthorized"),
+            (DecodeError::CommandTooLong, 400, "bad-command"),
+        ] {
+            let told = refused(error.to_string().as_bytes());
+            assert_eq!(told, Refused { status, code, is_last: true }, "{error}");
+        }
+    }
+
+    #[test]
+    fn the_code_is_no_part_of_the_detail() {
+        for (error, expected) in [
+            ("ERR syntax error", "syntax error"),
+            ("OOM command not allowed", "command not allowed"),
+            ("no code", "no code"),
+            ("", ""),
+        ] {
+            assert_eq!(detail(error.as_bytes()), expected.as_bytes());
+        }
+    }
+}

@@ -1,0 +1,320 @@
+//! `CLUSTER` and its relatives: the cluster as the Redis Cluster protocol shows it, on the listener for that view.
+//!
+//! Every node orders the operations of some slots, so each is a primary there; the other copies of its slots are not shown as
+//! nodes of their own. `READONLY` lets other nodes answer for hot keys, as strictly as the keys' own. Formats are those of Redis 7.2
+//! (redis.io, "Redis cluster specification" and the commands' pages).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::sync::Arc;
+
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::node::{Addresses, NodeRecord};
+use ringhold_cluster::map::view::View;
+use ringhold_types::id::Member;
+use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::time::Instant;
+use ringhold_wire::resp::encode::Encoder;
+use ringhold_wire::resp::table::CommandId;
+use sha2::{Digest, Sha256};
+
+use super::{Call, Done, Failure, command, internal, load};
+use crate::args::Args;
+use crate::routing::split::is_told_by_all;
+use crate::shard::access::Cells;
+
+const NOT_HERE: Failure = Failure::text("ERR This instance has cluster support disabled");
+const UNKNOWN_NODE: &str = "ERR Unknown node ";
+
+/// Whether a command is one that only nodes send.
+pub(crate) fn is_internal(id: CommandId, args: Args<'_>) -> bool {
+    internal::is_of_round(id, args) || is_told_by_all(id, args)
+}
+
+/// `CLUSTER subcommand`
+pub(super) fn cluster<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    if internal::is_of_round(CommandId::Cluster, call.args) {
+        return internal::run(call);
+    }
+    if call.args.is(1, "slot-load") {
+        return load::slot_load(call);
+    }
+    if call.args.is(1, "load-report") {
+        load::report(call);
+        return Ok(());
+    }
+    if call.args.is(1, "hot-keys") {
+        return load::hot_keys(call);
+    }
+    if call.args.is(1, "operations") {
+        let cancelled = String::from_utf8_lossy(call.args.get(2));
+        let told = call.node.operations.tell(&cancelled, call.now);
+        let mut reply = call.reply();
+        reply.array(told.len());
+        told.iter().for_each(|operation| reply.bulk(operation.as_bytes()));
+        return Ok(());
+    }
+    if !call.session.is_cluster_view {
+        return Err(NOT_HERE);
+    }
+    let view =
+        call.node.newest.get().ok_or(Failure::text("CLUSTERDOWN this node is no member yet"))?;
+    let sub = call.args.get(1).to_ascii_lowercase();
+    match sub.as_slice() {
+        b"slots" => slots(&view, &mut call.reply()),
+        b"shards" => shards(&view, &mut call.reply()),
+        b"nodes" => {
+            let text = nodes(&view);
+            call.reply().verbatim(text.as_bytes());
+        }
+        b"info" => {
+            let text = info(&view, call.now.instant);
+            call.reply().verbatim(text.as_bytes());
+        }
+        b"myid" | b"myshardid" => {
+            let id = id_of(&view.map, view.me);
+            call.reply().bulk(id.as_bytes());
+        }
+        b"keyslot" => {
+            let slot = Slot::of_key(call.args.get(2));
+            call.reply().integer(i64::from(slot.number()));
+        }
+        b"countkeysinslot" => {
+            let (slot, namespace) = (slot(call)?, call.session.namespace);
+            let count =
+                call.access.read(slot, |cell| cell.shard().slot_stats(namespace, slot).entries);
+            call.reply().integer(i64::try_from(count).unwrap_or(i64::MAX));
+        }
+        b"getkeysinslot" => return keys_in_slot(call),
+        b"slot-stats" => return load::slot_stats(call),
+        b"replicas" | b"slaves" => {
+            let id = call.args.get(2);
+            if !view.map.members().any(|member| id_of(&view.map, member).as_bytes() == id) {
+                let id = String::from_utf8_lossy(id).into_owned();
+                return Err(Failure::owned(format!("{UNKNOWN_NODE}{id}")));
+            }
+            call.reply().array(0);
+        }
+        b"links" => links(&view, &mut call.reply()),
+        _ => command::help(call, CommandId::Cluster),
+    }
+    Ok(())
+}
+
+/// `ASKING`: a slot is never between two nodes.
+pub(super) fn accept<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    if !call.session.is_cluster_view {
+        return Err(NOT_HERE);
+    }
+    call.reply().ok();
+    Ok(())
+}
+
+/// `READONLY`, `READWRITE`: whether reads of hot keys may be answered by another node than theirs.
+pub(super) fn set_read_only<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    accept(call)?;
+    call.session.is_read_only = call.args.is(0, "readonly");
+    Ok(())
+}
+
+fn slot<C: Cells>(call: &Call<'_, '_, C>) -> Result<Slot, Failure> {
+    let slot = u16::try_from(call.integer(2)?).ok().and_then(Slot::new);
+    slot.ok_or(Failure::text("ERR Invalid slot"))
+}
+
+fn keys_in_slot<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let (slot, count) = (slot(call)?, call.integer(3)?);
+    let count = usize::try_from(count).map_err(|_| Failure::text("ERR Invalid number of keys"))?;
+    let (namespace, now) = (call.session.namespace, call.now);
+    let mut keys = Vec::new();
+    call.access.read(slot, |cell| {
+        let (clock, mut next) = (cell.clock(slot, now), Some(0));
+        while let Some(from) = next.filter(|_| keys.len() < count) {
+            next = cell.shard().scan(namespace, slot, from, 1, clock, |entry| {
+                keys.push(entry.key().to_vec());
+            });
+        }
+    });
+    keys.truncate(count);
+    let start = call.out.bytes.len();
+    call.reply().array(keys.len());
+    for key in keys {
+        call.reply().bulk(&key);
+        call.check_reply(start)?;
+    }
+    Ok(())
+}
+
+/// What a node is called on this view: 40 hexadecimal digits that depend on the cluster and the node's name alone.
+fn id_of(map: &Map, member: Member) -> String {
+    let name = map.node(member.node).map_or("", |record| record.name.as_str());
+    let digest =
+        Sha256::new().chain_update(map.cluster.0.to_le_bytes()).chain_update(name).finalize();
+    digest.iter().take(20).fold(String::new(), |mut id, byte| {
+        let written = write!(id, "{byte:02x}");
+        debug_assert!(written.is_ok(), "a string takes everything");
+        id
+    })
+}
+
+/// Host and port of an address.
+fn endpoint(addresses: &Addresses) -> Option<(&str, u16)> {
+    let (host, port) = addresses.0.first()?.rsplit_once(':')?;
+    Some((host.trim_start_matches('[').trim_end_matches(']'), port.parse().ok()?))
+}
+
+fn endpoint_of(map: &Map, member: Member) -> (&str, u16) {
+    let record = map.node(member.node);
+    record.and_then(|record| endpoint(&record.announced.resp_cluster)).unwrap_or(("", 0))
+}
+
+/// Runs of slots with the same primary, and who that is.
+fn ranges(map: &Map) -> Vec<(u16, u16, Member)> {
+    let mut ranges: Vec<(u16, u16, Member)> = Vec::new();
+    for slot in Slot::all() {
+        let Some(primary) = map.slot(slot).primary.filter(|member| map.is_alive(*member)) else {
+            continue;
+        };
+        let number = slot.number();
+        match ranges.last_mut() {
+            Some((_, last, member)) if *member == primary && *last + 1 == number => *last = number,
+            _ => ranges.push((number, number, primary)),
+        }
+    }
+    ranges
+}
+
+/// The nodes that clients are told of: who has slots, and this one. Clients dial all of them, and some (node-redis 4) do not start
+/// when one is gone.
+fn told_of(view: &View, ranges: &[(u16, u16, Member)]) -> Vec<Member> {
+    let has_slots = |member: &Member| ranges.iter().any(|(.., primary)| primary == member);
+    view.map.members().filter(|member| *member == view.me || has_slots(member)).collect()
+}
+
+fn slots(view: &Arc<View>, reply: &mut Encoder<'_>) {
+    let map = &view.map;
+    let ranges = ranges(map);
+    // There are thousands of ranges, and few members.
+    let ids: BTreeMap<Member, String> = map.members().map(|it| (it, id_of(map, it))).collect();
+    reply.array(ranges.len());
+    for (first, last, primary) in ranges {
+        let (host, port) = endpoint_of(map, primary);
+        reply.array(3);
+        reply.integer(i64::from(first));
+        reply.integer(i64::from(last));
+        reply.array(4);
+        reply.bulk(host.as_bytes());
+        reply.integer(i64::from(port));
+        reply.bulk(ids.get(&primary).map_or(&[][..], |id| id.as_bytes()));
+        reply.array(0);
+    }
+}
+
+fn shards(view: &Arc<View>, reply: &mut Encoder<'_>) {
+    let ranges = ranges(&view.map);
+    let members = told_of(view, &ranges);
+    reply.array(members.len());
+    for member in members {
+        let own: Vec<_> = ranges.iter().filter(|(.., primary)| *primary == member).collect();
+        let (host, port) = endpoint_of(&view.map, member);
+        reply.map(2);
+        reply.bulk(b"slots");
+        reply.array(2 * own.len());
+        for (first, last, _) in own {
+            reply.integer(i64::from(*first));
+            reply.integer(i64::from(*last));
+        }
+        reply.bulk(b"nodes");
+        reply.array(1);
+        reply.map(7);
+        let id = id_of(&view.map, member);
+        for (field, value) in [("id", id.as_str()), ("ip", host), ("endpoint", host)] {
+            reply.bulk(field.as_bytes());
+            reply.bulk(value.as_bytes());
+        }
+        reply.bulk(b"port");
+        reply.integer(i64::from(port));
+        for (field, value) in [("role", "master"), ("health", "online")] {
+            reply.bulk(field.as_bytes());
+            reply.bulk(value.as_bytes());
+        }
+        reply.bulk(b"replication-offset");
+        reply.integer(0);
+    }
+}
+
+/// The lines of `CLUSTER NODES`.
+fn nodes(view: &Arc<View>) -> String {
+    let (map, mut text) = (&view.map, String::new());
+    let ranges = ranges(map);
+    for member in told_of(view, &ranges) {
+        let (host, port) = endpoint_of(map, member);
+        let bus = map.node(member.node).map_or(0, bus_port);
+        let flags = if member == view.me { "myself,master" } else { "master" };
+        let epoch = member.incarnation.0;
+        let mut line =
+            format!("{} {host}:{port}@{bus} {flags} - 0 0 {epoch} connected", id_of(map, member));
+        for (first, last, _) in ranges.iter().filter(|(.., primary)| *primary == member) {
+            let written = if first == last {
+                write!(line, " {first}")
+            } else {
+                write!(line, " {first}-{last}")
+            };
+            debug_assert!(written.is_ok(), "a string takes everything");
+        }
+        text.extend([&line, "\n"]);
+    }
+    text
+}
+
+fn bus_port(record: &NodeRecord) -> u16 {
+    endpoint(&record.announced.peer).map_or(0, |(_, port)| port)
+}
+
+fn info(view: &Arc<View>, now: Instant) -> String {
+    let map = &view.map;
+    let ranges = ranges(map);
+    let served: usize = ranges.iter().map(|(first, last, _)| usize::from(last - first) + 1).sum();
+    let is_ok = served == usize::from(SLOTS) && view.has_meta_lease(now);
+    let primaries: BTreeSet<Member> = ranges.iter().map(|(.., member)| *member).collect();
+    let state = if is_ok { "ok" } else { "fail" };
+    format!(
+        "cluster_state:{state}\r\ncluster_slots_assigned:{served}\r\ncluster_slots_ok:{served}\r\n\
+         cluster_slots_pfail:0\r\ncluster_slots_fail:{}\r\ncluster_known_nodes:{}\r\ncluster_size:{}\r\n\
+         cluster_current_epoch:{}\r\ncluster_my_epoch:{}\r\n",
+        usize::from(SLOTS) - served,
+        told_of(view, &ranges).len(),
+        primaries.len(),
+        map.idx.0,
+        view.me.incarnation.0,
+    )
+}
+
+fn links(view: &Arc<View>, reply: &mut Encoder<'_>) {
+    let others: Vec<Member> = view.map.members().filter(|member| *member != view.me).collect();
+    reply.array(others.len());
+    for member in others {
+        reply.map(3);
+        reply.bulk(b"direction");
+        reply.bulk(b"to");
+        reply.bulk(b"node");
+        reply.bulk(id_of(&view.map, member).as_bytes());
+        reply.bulk(b"events");
+        reply.bulk(b"rw");
+    }
+}
+
+/// The error that sends a client to the primary of its key's slot.
+pub(crate) fn moved(map: &Map, slot: Slot) -> Failure {
+    let primary = map.slot(slot).primary.filter(|member| map.is_alive(*member));
+    match primary.map(|member| endpoint_of(map, member)) {
+        Some((host, port)) if port > 0 => {
+            Failure::owned(format!("MOVED {} {host}:{port}", slot.number()))
+        }
+        _ => Failure::text("CLUSTERDOWN Hash slot not served"),
+    }
+}
+
+/// What keys of several slots are answered with on this view.
+pub(crate) const CROSS_SLOT: Failure =
+    Failure::text("CROSSSLOT Keys in request don't hash to the same slot");

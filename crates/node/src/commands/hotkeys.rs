@@ -1,0 +1,221 @@
+//! `HOTKEYS`, as in Redis 8.6: a session that measures which keys take most.
+//!
+//! Where all nodes are shown as one, each of them measures, and `GET` has a map for each. There the same `START` again changes nothing, as nodes may be asked twice; one that is
+//! refused since a node measures something else may have begun on others: `STOP` ends all. `GET /v1/hotkeys` tells the same of late without a session.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::time::Duration;
+use ringhold_wire::resp::encode::Encoder;
+use ringhold_wire::resp::table::CommandId;
+
+use super::load::whole;
+use super::{Call, Done, Failure, command};
+use crate::load::{Amounts, HotKey, Measure, Plan, Told};
+use crate::shard::access::Cells;
+
+/// The most keys that are told, and the longest session in seconds.
+const COUNT_MAX: i64 = 64;
+const DURATION_MAX: i64 = 1_000_000;
+const METRICS: [&str; 2] = ["cpu", "net"];
+
+const IN_PROGRESS: Failure = Failure::text("ERR hotkey tracking session already in progress");
+const STOP_FIRST: Failure =
+    Failure::text("ERR hotkey tracking session in progress, stop tracking first");
+const NO_METRICS: Failure = Failure::text("ERR METRICS parameter is required");
+const BAD_METRICS: Failure =
+    Failure::text("ERR METRICS takes how many there are, 1 or 2, and each of CPU and NET once");
+const BAD_COUNT: Failure = Failure::text("ERR COUNT must be between 1 and 64");
+const BAD_DURATION: Failure = Failure::text("ERR DURATION must be between 0 and 1000000");
+const BAD_SAMPLE: Failure = Failure::text("ERR SAMPLE ratio must be positive");
+const NO_SLOTS: Failure = Failure::text("ERR SLOTS parameter cannot be used in non-cluster mode");
+const BAD_SLOTS: Failure =
+    Failure::text("ERR SLOTS takes how many there are and the numbers of slots that this node has");
+
+/// `HOTKEYS START|STOP|GET|RESET|HELP`
+pub(super) fn hotkeys<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let now = call.now.instant;
+    match call.args.get(1).to_ascii_lowercase().as_slice() {
+        b"start" => return start(call),
+        b"stop" => {
+            let is_stopped = call.node.load.tracking().stop(now, cpu(call));
+            let mut reply = call.reply();
+            if is_stopped { reply.ok() } else { reply.null() }
+        }
+        b"reset" => {
+            let mut tracking = call.node.load.tracking();
+            if tracking.is_active(now) {
+                return Err(STOP_FIRST);
+            }
+            tracking.reset();
+            drop(tracking);
+            call.reply().ok();
+        }
+        b"get" => {
+            let told = call.node.load.tracking().told(now, cpu(call));
+            let Some(told) = told else {
+                call.reply().null();
+                return Ok(());
+            };
+            let slots = told.plan.slots.clone().unwrap_or_else(|| all_own_slots(call));
+            tell(&told, &slots, &mut call.reply());
+        }
+        _ => command::help(call, CommandId::HotKeys),
+    }
+    Ok(())
+}
+
+/// What this process has used of processors: itself, and the system for it, in microseconds.
+fn cpu<C: Cells>(call: &Call<'_, '_, C>) -> [u64; 2] {
+    let process = &call.node.process;
+    [&process.cpu_user_us, &process.cpu_system_us].map(|gauge| gauge.load(Relaxed))
+}
+
+/// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]]`
+fn start<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let plan = plan(call)?;
+    if !call.node.load.tracking().start(plan, call.now, cpu(call)) {
+        return Err(IN_PROGRESS);
+    }
+    call.reply().ok();
+    Ok(())
+}
+
+fn plan<C: Cells>(call: &Call<'_, '_, C>) -> Result<Plan, Failure> {
+    if !call.args.is(2, "metrics") {
+        return Err(NO_METRICS);
+    }
+    let number = |idx: usize, min: i64, max: i64, failure: Failure| {
+        let number = call.integer(idx).ok().filter(|number| (min..=max).contains(number));
+        number.filter(|_| idx < call.args.len()).ok_or(failure)
+    };
+    let count = usize::try_from(number(3, 1, 2, BAD_METRICS)?).unwrap_or(0);
+    let chosen = 4..4 + count;
+    let metrics = METRICS.map(|name| chosen.clone().any(|idx| call.args.is(idx, name)));
+    if metrics.iter().filter(|is_chosen| **is_chosen).count() != count {
+        return Err(BAD_METRICS);
+    }
+    let mut plan = Plan { metrics, count: 10, duration: None, sample: 1, slots: None };
+    let mut idx = chosen.end;
+    while idx < call.args.len() {
+        if call.args.is(idx, "count") {
+            let count = number(idx + 1, 1, COUNT_MAX, BAD_COUNT)?;
+            plan.count = usize::try_from(count).unwrap_or(0);
+        } else if call.args.is(idx, "duration") {
+            let seconds = number(idx + 1, 0, DURATION_MAX, BAD_DURATION)?;
+            plan.duration =
+                u64::try_from(seconds).ok().filter(|seconds| *seconds > 0).map(Duration::from_secs);
+        } else if call.args.is(idx, "sample") {
+            plan.sample = number(idx + 1, 1, i64::from(i32::MAX), BAD_SAMPLE)?;
+        } else if call.args.is(idx, "slots") && plan.slots.is_none() {
+            if !call.session.is_cluster_view {
+                return Err(NO_SLOTS);
+            }
+            let count = number(idx + 1, 1, i64::from(SLOTS), BAD_SLOTS)?;
+            let slots = idx + 2..idx + 2 + usize::try_from(count).unwrap_or(0);
+            idx = slots.end - 2;
+            plan.slots = Some(own_slots(call, slots)?);
+        } else {
+            return Err(Failure::SYNTAX);
+        }
+        idx += 2;
+    }
+    Ok(plan)
+}
+
+/// The slots that these words name, if this node has each, and each is named once.
+fn own_slots<C: Cells>(
+    call: &Call<'_, '_, C>,
+    words: std::ops::Range<usize>,
+) -> Result<SlotSet, Failure> {
+    let mut slots = SlotSet::default();
+    for idx in words {
+        let number = call.integer(idx).ok().and_then(|number| u16::try_from(number).ok());
+        let slot = number.and_then(Slot::new).filter(|&slot| !slots.contains(slot));
+        let slot = slot.filter(|&slot| call.access.read(slot, |cell| cell.is_ours(slot)));
+        slots.insert(slot.ok_or(BAD_SLOTS)?);
+    }
+    Ok(slots)
+}
+
+fn all_own_slots<C: Cells>(call: &Call<'_, '_, C>) -> SlotSet {
+    let mut slots = SlotSet::default();
+    call.access.read_each(|cell| {
+        cell.slots().filter(|&slot| cell.is_ours(slot)).for_each(|slot| slots.insert(slot));
+    });
+    slots
+}
+
+fn micros(amounts: &Amounts) -> i64 {
+    whole(amounts[Measure::CpuNanos as usize] / 1000.0)
+}
+
+fn bytes(amounts: &Amounts) -> i64 {
+    whole(amounts[Measure::BytesIn as usize] + amounts[Measure::BytesOut as usize])
+}
+
+/// A list with the one map that `HOTKEYS GET` has of a node.
+fn tell(told: &Told, slots: &SlotSet, reply: &mut Encoder<'_>) {
+    let [all, selected] = &told.totals;
+    let millis = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
+    let mut numbers = Vec::new();
+    let is_selected = told.plan.slots.is_some();
+    let is_sampled = is_selected && told.plan.sample > 1;
+    let mut add = |is_told: bool, name, number| {
+        if is_told {
+            numbers.push((name, number));
+        }
+    };
+    add(is_sampled, "sampled-commands-selected-slots-us", micros(selected));
+    add(is_selected, "all-commands-selected-slots-us", micros(selected));
+    add(true, "all-commands-all-slots-us", micros(all));
+    add(is_sampled, "net-bytes-sampled-commands-selected-slots", bytes(selected));
+    add(is_selected, "net-bytes-all-commands-selected-slots", bytes(selected));
+    add(true, "net-bytes-all-commands-all-slots", bytes(all));
+    let began = i64::try_from(told.began.unix().as_millis()).unwrap_or(i64::MAX);
+    add(true, "collection-start-time-unix-ms", began);
+    add(true, "collection-duration-ms", millis(told.duration));
+    let [by_cpu, by_bytes] = told.plan.metrics;
+    for (name, used) in
+        ["total-cpu-time-user-ms", "total-cpu-time-sys-ms"].into_iter().zip(told.cpu)
+    {
+        add(by_cpu, name, i64::try_from(used / 1000).unwrap_or(i64::MAX));
+    }
+    add(by_bytes, "total-net-bytes", bytes(selected));
+    let lists = ["by-cpu-time-us", "by-net-bytes"].into_iter().zip(&told.keys);
+    let lists: Vec<_> = lists.zip(told.plan.metrics).filter(|(_, is_told)| *is_told).collect();
+    reply.array(1);
+    reply.map(3 + numbers.len() + lists.len());
+    reply.bulk(b"tracking-active");
+    reply.integer(i64::from(told.is_active));
+    reply.bulk(b"sample-ratio");
+    reply.integer(told.plan.sample);
+    reply.bulk(b"selected-slots");
+    let slots = slots.ranges();
+    reply.array(slots.len());
+    for (first, last) in slots {
+        reply.array(2);
+        reply.integer(i64::from(first));
+        reply.integer(i64::from(last));
+    }
+    for (name, number) in numbers {
+        reply.bulk(name.as_bytes());
+        reply.integer(number);
+    }
+    for ((name, keys), _) in lists {
+        reply.bulk(name.as_bytes());
+        // Processor time is measured in nanoseconds.
+        let unit = if name == "by-cpu-time-us" { 1000.0 } else { 1.0 };
+        tell_keys(keys, unit, reply);
+    }
+}
+
+fn tell_keys(keys: &[HotKey], unit: f64, reply: &mut Encoder<'_>) {
+    reply.array(2 * keys.len());
+    for key in keys {
+        reply.bulk(&key.key);
+        reply.integer(whole(key.rate / unit));
+    }
+}

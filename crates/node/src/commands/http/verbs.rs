@@ -1,0 +1,110 @@
+//! What `POST` does to a key: counters, times to live, appending.
+
+use ringhold_store::entry::{Decision, Outcome, UpdateError};
+use ringhold_types::entry::{Deadlines, Version};
+use ringhold_types::time::Now;
+use ringhold_wire::http::decode::{Method, Request};
+
+use super::super::ops::{self, Addition, NotAdded};
+use super::super::ranges::{Part, rewrite};
+use super::answer::{Answer, wide};
+use super::{holds, terms_of};
+use crate::args::LargeArg;
+use crate::shard::Key;
+use crate::shard::access::{Access, Cells, with_room};
+
+/// `:incr`: a missing counter begins at `initial=` and gets `ttl=`; one that is there keeps its time to live.
+pub(super) fn incr<C: Cells>(
+    request: &Request<'_>,
+    key: Key<'_>,
+    access: &mut Access<'_, C>,
+    now: Now,
+    answer: &mut Answer<'_>,
+) {
+    let by = request.by;
+    let terms = terms_of(request, answer.node.namespaces.default_ttl(key.namespace));
+    let first = request.initial.checked_add(by);
+    let addition = Addition { by, first, terms, is_end_kept: true };
+    match ops::add(access, (key, now), addition, |before| holds(request, before)) {
+        Ok(Ok((sum, Version(version)))) => {
+            let mut text = itoa::Buffer::new();
+            let body = text.format(sum).as_bytes();
+            let mut head = answer.head(200);
+            head.field("content-type", b"text/plain").etag(version);
+            head.number("content-length", wide(body.len())).end();
+            answer.out.bytes.extend_from_slice(body);
+        }
+        Ok(Err(NotAdded::Condition(before))) => answer.precondition_failed(before),
+        Ok(Err(NotAdded::Overflow)) => {
+            answer.simple_problem(409, "overflow", "the counter would leave 64 bits");
+        }
+        Ok(Err(NotAdded::NotInteger)) => {
+            answer.simple_problem(409, "not-an-integer", "the value is no signed 64-bit integer");
+        }
+        Err(error) => answer.failed(error),
+    }
+}
+
+/// `:touch`: value and version stay.
+pub(super) fn touch<C: Cells>(
+    request: &Request<'_>,
+    key: Key<'_>,
+    access: &mut Access<'_, C>,
+    now: Now,
+    answer: &mut Answer<'_>,
+) {
+    let mut before = None;
+    let outcome = access.write(key.at.slot, |cell, cells| {
+        let deadlines =
+            Deadlines { hard: cell.end_after(request.ttl, key.at.slot, now), soft: None };
+        with_room(cells, cell, now, |cell| {
+            cell.update(key, now, |old| {
+                before = old.map(|entry| entry.version());
+                let is_allowed = holds(request, before);
+                if is_allowed { Decision::Touch(deadlines) } else { Decision::Keep }
+            })
+        })
+    });
+    match outcome {
+        Err(error) => answer.failed(error),
+        Ok(Outcome::Touched) => answer.head(204).end(),
+        // Preconditions say nothing of what would fail without them (RFC 9110, 13.2.1).
+        Ok(_) if before.is_none() => answer.missing(),
+        Ok(_) => answer.precondition_failed(before),
+    }
+}
+
+/// `:append` and `:prepend`: a missing key begins as an empty value.
+pub(super) fn join<C: Cells>(
+    request: &Request<'_>,
+    key: Key<'_>,
+    (body, large): (&[u8], Option<&mut LargeArg>),
+    access: &mut Access<'_, C>,
+    now: Now,
+    answer: &mut Answer<'_>,
+) {
+    let default_ttl = answer.node.namespaces.default_ttl(key.namespace);
+    let mut before = None;
+    let outcome = Part::sent(body, large.as_deref()).and_then(|new| {
+        let parts = |len, version| {
+            before = version;
+            let mut parts = vec![Part::Old(0, len), new];
+            if request.method == Method::Prepend {
+                parts.reverse();
+            }
+            holds(request, version).then_some(parts)
+        };
+        let received = large.map(|large| &mut large.writer);
+        rewrite(access, key, now, default_ttl, (received, parts))
+    });
+    match outcome {
+        Ok(Outcome::Put { version: Version(version), .. }) => answer.head(204).etag(version).end(),
+        Ok(_) => answer.precondition_failed(before),
+        Err(UpdateError::TooLarge { .. }) => answer.simple_problem(
+            413,
+            "value-too-large",
+            "the value would exceed this node's limit (--max-value)",
+        ),
+        Err(error) => answer.failed(error),
+    }
+}

@@ -1,0 +1,167 @@
+//! `CLUSTER KEY-…`: what a primary executes for a command in rounds ([`crate::routing::multi_step`]). Clients cannot send these.
+//!
+//! The formats are in docs/protocol/peer.md.
+
+use ringhold_cluster::codec::{Decode, Encode, encoded_struct};
+use ringhold_store::entry::{Decision, EntryRef, KIND_MAX, Lookup, Put, Value};
+use ringhold_types::entry::{ContentType, Deadlines, Version};
+use ringhold_types::time::UnixTime;
+use ringhold_wire::resp::encode::Encoder;
+use ringhold_wire::resp::table::CommandId;
+
+use super::options::DEADLINE_MAX_MILLIS;
+use super::strings::bulk_of;
+use super::{Call, Done, Failure};
+use crate::args::Args;
+use crate::session::queue::Queue;
+use crate::shard::Key;
+use crate::shard::access::{Cells, with_room};
+use crate::shard::content_types;
+use crate::shard::watch::Token;
+use crate::state::NodeState;
+
+/// An entry without its key and value. Two are equal only if neither the value nor the time to live differs.
+struct Header {
+    version: Version,
+    kind: u8,
+    client_flags: u32,
+    soft_ms: Option<u64>,
+    hard_ms: Option<u64>,
+    content_type: Vec<u8>,
+}
+
+encoded_struct!(Header { version, kind, client_flags, soft_ms, hard_ms, content_type });
+
+impl Header {
+    /// The bytes of an entry's; none if there is no entry.
+    fn bytes_of(entry: Option<EntryRef<'_>>, node: &NodeState) -> Vec<u8> {
+        let Some(entry) = entry else { return Vec::new() };
+        let header = Self {
+            version: entry.version(),
+            kind: entry.kind(),
+            client_flags: entry.client_flags(),
+            soft_ms: entry.deadlines().soft.map(UnixTime::as_millis),
+            hard_ms: entry.deadlines().hard.map(UnixTime::as_millis),
+            content_type: node.content_types.text(entry.content_type()).into_owned(),
+        };
+        header.to_bytes()
+    }
+
+    fn is_valid(&self) -> bool {
+        self.kind <= KIND_MAX
+            && self.content_type.len() <= ContentType::TEXT_LEN_MAX
+            && content_types::is_text(&self.content_type)
+            && self.soft_ms.max(self.hard_ms) <= Some(DEADLINE_MAX_MILLIS)
+    }
+}
+
+/// Whether a command is one of these.
+pub(super) fn is_of_round(id: CommandId, args: Args<'_>) -> bool {
+    id == CommandId::Cluster
+        && args.get(1).get(..4).is_some_and(|it| it.eq_ignore_ascii_case(b"key-"))
+}
+
+/// Executes one of these.
+pub(super) fn run<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    match call.args.get(1).to_ascii_lowercase().as_slice() {
+        b"key-export" => export(call),
+        b"key-import" => import(call)?,
+        b"key-delete" => delete(call)?,
+        b"key-watch" => watch(call),
+        // It was checked before the first command of its transaction.
+        b"key-guard" => call.reply().ok(),
+        _ => return Err(Failure::SYNTAX),
+    }
+    Ok(())
+}
+
+/// `CLUSTER KEY-EXPORT key`
+fn export<C: Cells>(call: &mut Call<'_, '_, C>) {
+    let (key, now, protocol) = (call.key(2), call.now, call.session.protocol);
+    call.access.write(key.at.slot, |cell, _| {
+        cell.reap(key, now);
+        let mut reply = Encoder::new(&mut call.out.bytes, protocol);
+        let Lookup::Hit(entry) = cell.peek(key, now) else { return reply.null() };
+        reply.array(2);
+        reply.bulk(&Header::bytes_of(Some(entry), call.node));
+        bulk_of(&entry, call.out, protocol);
+    });
+}
+
+/// `CLUSTER KEY-IMPORT key expected header value`
+fn import<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let (key, now, node) = (call.key(2), call.now, call.node);
+    let (expected, value) = (call.args.get(3), call.args.get(5));
+    let header = Header::from_bytes(call.args.get(4)).ok().filter(Header::is_valid);
+    let Header { kind, client_flags, soft_ms, hard_ms, content_type, .. } =
+        header.ok_or(Failure::SYNTAX)?;
+    let deadlines = Deadlines { hard: hard_ms.map(UnixTime), soft: soft_ms.map(UnixTime) };
+    let content_type = node.content_types.keep_text(&content_type);
+    let mut found = Vec::new();
+    call.access.write(key.at.slot, |cell, cells| {
+        let is_expired = deadlines.is_expired(cell.clock(key.at.slot, now));
+        with_room(cells, cell, now, |cell| {
+            cell.update(key, now, |old| {
+                found = Header::bytes_of(old, node);
+                if found != expected {
+                    return Decision::Keep;
+                }
+                if is_expired {
+                    return Decision::Delete;
+                }
+                let (value, content_type) = (Value::Bytes(value), content_type.borrow());
+                Decision::Put(Put { value, kind, deadlines, client_flags, content_type })
+            })
+        })
+    })?;
+    if found == expected {
+        call.reply().integer(1);
+    } else {
+        call.reply().bulk(&found);
+    }
+    Ok(())
+}
+
+/// `CLUSTER KEY-DELETE key expected`
+fn delete<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let (key, expected) = (call.key(2), call.args.get(3));
+    let mut is_same = false;
+    call.access.write(key.at.slot, |cell, _| {
+        cell.update(key, call.now, |old| {
+            is_same = Header::bytes_of(old, call.node) == expected;
+            if is_same { Decision::Delete } else { Decision::Keep }
+        })
+    })?;
+    call.reply().integer(i64::from(is_same));
+    Ok(())
+}
+
+/// `CLUSTER KEY-WATCH key`
+fn watch<C: Cells>(call: &mut Call<'_, '_, C>) {
+    let (key, now) = (call.key(2), call.now);
+    let token = call.access.write(key.at.slot, |cell, _| {
+        cell.reap(key, now);
+        let token = cell.watch(key, now);
+        cell.detach_watch(key.at, token, now);
+        token
+    });
+    call.reply().bulk(&token.to_bytes());
+}
+
+/// Checks each `CLUSTER KEY-GUARD key token` of a transaction whose shards are held, and ends its watch; whether no key was changed.
+pub(super) fn guards_hold<C: Cells>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
+    let mut is_changed = false;
+    for (_, args) in
+        queue.iter().filter(|(id, args)| *id == CommandId::Cluster && args.is(1, "key-guard"))
+    {
+        let Ok(token) = Token::from_bytes(args.get(3)) else { return false };
+        let bytes = args.get(2);
+        let key = Key { namespace: token.namespace, bytes, at: call.node.hash_seed.key(bytes) };
+        call.access.write(key.at.slot, |cell, _| {
+            cell.reap(key, call.now);
+            is_changed |= cell.is_changed(key.at, token);
+            cell.end_detached_watch(key.at, token);
+        });
+    }
+    !is_changed
+}

@@ -1,0 +1,278 @@
+//! `CLUSTER SLOT-STATS`, as in Redis 8.2, and what the nodes tell each other of their load: `CLUSTER SLOT-LOAD` and `HOT-KEYS` for
+//! the control plane, `LOAD-REPORT` for the balancer. Clients cannot send those three.
+
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
+use std::sync::atomic::Ordering;
+
+use ringhold_cluster::balancer::report::{Cost, LoadReport, SlotCost};
+use ringhold_cluster::codec::Encode;
+use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::time::{Duration, Now};
+
+use super::{Call, Done, Failure};
+use crate::load::{Amounts, MEASURES, Measure, SlotLoad, WINDOWS, add};
+use crate::shard::ShardCell;
+use crate::shard::access::{Access, Cells};
+use crate::state::NodeState;
+
+/// Slots whose cost is put into a report between two pauses: some hundredths of a millisecond.
+const COSTS_AT_A_TIME: usize = 512;
+
+const BAD_ORDER: Failure = Failure::text("ERR unrecognized sort metric for ORDERBY.");
+const BAD_LIMIT: Failure =
+    Failure::text("ERR Limit has to lie in between 1 and 16384 (maximum number of slots).");
+
+/// What a slot has and does.
+#[derive(Clone, Copy, Debug, Default)]
+struct Row {
+    is_ours: bool,
+    entries: u64,
+    bytes: u64,
+    load: Option<SlotLoad>,
+}
+
+/// By slot; `None`: requests without a key. Those that this node answers for, and those that it was asked for.
+fn rows<C: Cells>(
+    access: &Access<'_, C>,
+    (node, now): (&NodeState, Now),
+) -> BTreeMap<Option<Slot>, Row> {
+    let mut rows: BTreeMap<Option<Slot>, Row> = BTreeMap::new();
+    access.read_each(|cell| {
+        let namespaces: Vec<_> = cell.shard().namespaces().collect();
+        for slot in cell.slots().filter(|&slot| cell.is_ours(slot)) {
+            let row = rows.entry(Some(slot)).or_default();
+            row.is_ours = true;
+            for stats in
+                namespaces.iter().map(|&namespace| cell.shard().slot_stats(namespace, slot))
+            {
+                row.entries += stats.entries;
+                row.bytes += stats.held;
+            }
+        }
+    });
+    for load in node.load.slots(now.instant) {
+        rows.entry(load.slot).or_default().load = Some(load);
+    }
+    rows
+}
+
+/// `CLUSTER SLOT-LOAD count`: [`load_text`] in a list, so that those of all nodes make one.
+pub(super) fn slot_load<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let count = usize::try_from(call.integer(2)?).unwrap_or(0);
+    let text = load_text(call.access, (call.node, call.now), count);
+    let mut reply = call.reply();
+    reply.array(1);
+    reply.bulk(text.as_bytes());
+    Ok(())
+}
+
+/// What a node tells of its load: a line with its name, and one each with a slot, its entries and their bytes, and the rates of [`Measure`]
+/// over each of [`WINDOWS`]. The first of these has the sums of all slots; the others are the `count` slots that take most processor time of those that the
+/// node has.
+pub fn load_text<C: Cells>(
+    access: &Access<'_, C>,
+    (node, now): (&NodeState, Now),
+    count: usize,
+) -> String {
+    let rows = rows(access, (node, now));
+    let mut sum = ([[0.0; MEASURES]; WINDOWS.len()], 0, 0);
+    for row in rows.values() {
+        sum.1 += row.entries;
+        sum.2 += row.bytes;
+        let rates = row.load.iter().flat_map(|load| load.rates).enumerate();
+        rates.for_each(|(window, rates)| add(&mut sum.0[window], &rates));
+    }
+    let mut busiest: Vec<(Option<Slot>, Row)> =
+        rows.into_iter().filter(|(_, row)| row.is_ours && row.load.is_some()).collect();
+    let cpu = |row: &Row| row.load.map_or(0.0, |load| load.rates[0][Measure::CpuNanos as usize]);
+    busiest.sort_by(|(_, one), (_, other)| cpu(other).total_cmp(&cpu(one)));
+    let mut text = format!("{}\n", node.name);
+    line(&mut text, None, (sum.1, sum.2), &sum.0);
+    for (slot, row) in busiest.into_iter().take(count) {
+        let rates = row.load.map_or([[0.0; MEASURES]; WINDOWS.len()], |load| load.rates);
+        line(&mut text, slot, (row.entries, row.bytes), &rates);
+    }
+    text
+}
+
+fn line(
+    text: &mut String,
+    slot: Option<Slot>,
+    (entries, bytes): (u64, u64),
+    rates: &[Amounts; WINDOWS.len()],
+) {
+    let slot = slot.map_or_else(|| "-".to_owned(), |slot| slot.number().to_string());
+    let written = write!(text, "{slot} {entries} {bytes}");
+    debug_assert!(written.is_ok(), "a string takes everything");
+    for rate in rates.iter().flatten() {
+        let written = write!(text, " {rate:.2}");
+        debug_assert!(written.is_ok(), "a string takes everything");
+    }
+    text.push('\n');
+}
+
+/// What this node tells of its load to who decides where slots go. `pause` is called again and again while no lock is held: there are thousands of slots.
+pub fn load_report<C: Cells>(
+    access: &Access<'_, C>,
+    (node, now): (&NodeState, Now),
+    mut pause: impl FnMut(),
+) -> LoadReport {
+    let (mut ours, mut slots) = (SlotSet::default(), BTreeMap::new());
+    let read = |cell: &ShardCell| {
+        let shard = cell.shard();
+        let is_used = |it: &NamespaceId| shard.space_stats(*it).entries > 0;
+        let namespaces: Vec<_> = shard.namespaces().filter(is_used).collect();
+        for slot in cell.slots().filter(|&slot| cell.is_ours(slot)) {
+            ours.insert(slot);
+            let lens = namespaces.iter().map(|&it| shard.slot_stats(it, slot).held);
+            let len = lens.sum();
+            if len > 0 {
+                slots.insert(slot, SlotCost { slot, cost: Cost::default(), len });
+            }
+        }
+    };
+    access.read_slowly(read, &mut pause);
+    let settled = node.load.settled(now.instant, &ours, &mut pause);
+    for some in settled.slots.chunks(COSTS_AT_A_TIME) {
+        pause();
+        for &(slot, ref rates) in some {
+            let none = SlotCost { slot, cost: Cost::default(), len: 0 };
+            slots.entry(slot).or_insert(none).cost = cost_of(rates);
+        }
+    }
+    pause();
+    LoadReport {
+        at_ms: now.unix().as_millis(),
+        capacity: node.process.capacity.load(Ordering::Relaxed),
+        used: node.budget.used(),
+        limit: node.budget.limit(),
+        rest: cost_of(&settled.rest),
+        elsewhere: cost_of(&settled.elsewhere),
+        slots: slots.into_values().collect(),
+    }
+}
+
+fn cost_of(rates: &Amounts) -> Cost {
+    let rate = |measure: Measure| rates[measure as usize];
+    // What is fewer than one a second counts, too.
+    let parts = |rate: f64| Duration::try_from_secs_f64(rate).unwrap_or_default();
+    let whole = |nanos: u128| u64::try_from(nanos).unwrap_or(u64::MAX);
+    Cost {
+        cpu: whole(parts(rate(Measure::CpuNanos) / 1e9).as_nanos()),
+        bytes: parts(rate(Measure::BytesIn) + rate(Measure::BytesOut)).as_secs(),
+        operations: whole(parts(rate(Measure::Reads) + rate(Measure::Writes)).as_millis()),
+    }
+}
+
+/// `CLUSTER LOAD-REPORT`: which member this is and [`load_report`], as nodes write it to each other, in a list.
+pub(super) fn report<C: Cells>(call: &mut Call<'_, '_, C>) {
+    let me = call.node.newest.get().map(|view| view.me).unwrap_or_default();
+    let mut bytes = me.to_bytes();
+    load_report(call.access, (call.node, call.now), || {}).encode(&mut bytes);
+    let mut reply = call.reply();
+    reply.array(1);
+    reply.bulk(&bytes);
+}
+
+/// `CLUSTER HOT-KEYS count`: the keys that are asked for most, and those with most bytes, a list for each: the node, `requests` or `bytes`, the
+/// namespace, the key, how many a second, and by how much that may be too low.
+pub(super) fn hot_keys<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let count = usize::try_from(call.integer(2)?).unwrap_or(0);
+    let hot = call.node.load.hot_keys(call.now.instant, count);
+    let namespaces = call.node.namespaces.all();
+    let name = call.node.name.as_bytes();
+    let mut reply = call.reply();
+    reply.array(hot.iter().map(Vec::len).sum());
+    for (by, row) in ["requests", "bytes"]
+        .into_iter()
+        .zip(&hot)
+        .flat_map(|(by, rows)| rows.iter().map(move |row| (by, row)))
+    {
+        let namespace = namespaces.iter().find(|namespace| namespace.id == row.namespace);
+        let namespace = namespace.map_or("", |namespace| &namespace.name);
+        reply.array(6);
+        for text in [name, by.as_bytes(), namespace.as_bytes(), &row.key] {
+            reply.bulk(text);
+        }
+        for rate in [row.rate, row.error] {
+            reply.bulk(format!("{rate:.1}").as_bytes());
+        }
+    }
+    Ok(())
+}
+
+/// Something that was measured, as a whole number.
+pub(super) fn whole(amount: f64) -> i64 {
+    format!("{amount:.0}").parse().unwrap_or(i64::MAX)
+}
+
+/// What `CLUSTER SLOT-STATS` tells of a slot, in its order.
+const FIELDS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
+
+/// `CLUSTER SLOT-STATS SLOTSRANGE first last`, or `ORDERBY metric [LIMIT count] [ASC|DESC]`, of the slots that this node has.
+pub(super) fn slot_stats<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let told = |row: Row| -> [i64; FIELDS.len()] {
+        let total = |measure: Measure| row.load.map_or(0.0, |load| load.total[measure as usize]);
+        [
+            i64::try_from(row.entries).unwrap_or(i64::MAX),
+            whole(total(Measure::CpuNanos) / 1000.0),
+            whole(total(Measure::BytesIn)),
+            whole(total(Measure::BytesOut)),
+        ]
+    };
+    let ours = rows(call.access, (call.node, call.now)).into_iter().filter(|(_, row)| row.is_ours);
+    let mut rows: Vec<(Slot, [i64; FIELDS.len()])> =
+        ours.filter_map(|(slot, row)| Some((slot?, told(row)))).collect();
+    if call.args.is(2, "slotsrange") && call.args.len() == 5 {
+        let bound = |idx| {
+            let number = u16::try_from(call.integer(idx)?).ok().and_then(Slot::new);
+            number.ok_or(Failure::text("ERR Invalid or out of range slot"))
+        };
+        let (first, last) = (bound(3)?, bound(4)?);
+        if first > last {
+            let text = format!(
+                "ERR Start slot number {} is greater than end slot number {}",
+                first.number(),
+                last.number()
+            );
+            return Err(Failure::owned(text));
+        }
+        rows.retain(|(slot, _)| (first..=last).contains(slot));
+    } else if call.args.is(2, "orderby") && call.args.len() >= 4 {
+        let metric = FIELDS.iter().position(|field| call.args.is(3, field)).ok_or(BAD_ORDER)?;
+        let (mut limit, mut is_ascending, mut idx) = (usize::from(SLOTS), false, 4);
+        while idx < call.args.len() {
+            if call.args.is(idx, "limit") && idx + 1 < call.args.len() {
+                let count = usize::try_from(call.integer(idx + 1)?).unwrap_or(0);
+                limit = Some(count)
+                    .filter(|it| (1..=usize::from(SLOTS)).contains(it))
+                    .ok_or(BAD_LIMIT)?;
+                idx += 1;
+            } else if call.args.is(idx, "asc") || call.args.is(idx, "desc") {
+                is_ascending = call.args.is(idx, "asc");
+            } else {
+                return Err(Failure::SYNTAX);
+            }
+            idx += 1;
+        }
+        rows.sort_by_key(|(_, fields)| if is_ascending { fields[metric] } else { -fields[metric] });
+        rows.truncate(limit);
+    } else {
+        return Err(Failure::SYNTAX);
+    }
+    let mut reply = call.reply();
+    reply.array(rows.len());
+    for (slot, fields) in rows {
+        reply.array(2);
+        reply.integer(i64::from(slot.number()));
+        reply.map(FIELDS.len());
+        for (field, value) in FIELDS.iter().zip(fields) {
+            reply.bulk(field.as_bytes());
+            reply.integer(value);
+        }
+    }
+    Ok(())
+}

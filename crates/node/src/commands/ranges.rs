@@ -1,0 +1,344 @@
+//! The string commands that read, append and overwrite parts of values.
+//!
+//! A value that becomes long is written into pages piece by piece; it is never put together in one buffer. What is added to
+//! one may have been received into pages itself ([`incoming`](crate::session::large_value)): then these become the new value's, and the
+//! rest of it is written around what they hold.
+#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+
+use std::sync::Arc;
+
+use ringhold_store::entry::{Lookup, Outcome, UpdateError, Value, ValueRef};
+use ringhold_store::large::{Coming, Large, LargeWriter};
+use ringhold_types::entry::{ContentType, Deadlines, Version};
+use ringhold_types::time::{Duration, Now};
+
+use super::options::Lifetime;
+use super::strings::put_as;
+use super::{Call, Done, Failure};
+use crate::args::LargeArg;
+use crate::number;
+use crate::shard::access::{Access, Cells, with_room};
+use crate::shard::content_types::OwnContentType;
+use crate::shard::{Key, ShardCell};
+use crate::stats::Counter;
+
+/// Up to this length, in bytes, a new value is put together in a buffer.
+const BUFFERED_LEN_MAX: usize = 16 * 1024;
+
+/// `STRLEN key`
+pub(super) fn strlen<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let (key, now) = (call.key(1), call.now);
+    let len = call.access.read(key.at.slot, |cell| match cell.peek(key, now) {
+        Lookup::Hit(entry) => Some(entry.value().len()),
+        Lookup::Miss | Lookup::Expired => None,
+    });
+    call.counts.add(if len.is_some() { Counter::Hits } else { Counter::Misses }, 1);
+    call.reply().integer(i64::try_from(len.unwrap_or(0)).unwrap_or(i64::MAX));
+    Ok(())
+}
+
+/// `GETRANGE key start end`: both ends belong to it, negative ones count from the end.
+pub(super) fn getrange<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let (key, now, protocol) = (call.key(1), call.now, call.session.protocol);
+    let (start, end) = (call.integer(2)?, call.integer(3)?);
+    let out = &mut *call.out;
+    let is_hit = call.access.read(key.at.slot, |cell| {
+        let value = match cell.lookup(key, now) {
+            Lookup::Hit(entry) => Some(entry.value()),
+            Lookup::Miss | Lookup::Expired => None,
+        };
+        let range = value.map_or(0..0, |value| range(value.len(), start, end));
+        let mut encoder = ringhold_wire::resp::encode::Encoder::new(&mut out.bytes, protocol);
+        match value {
+            Some(ValueRef::Bytes(bytes)) => encoder.bulk(&bytes[range]),
+            Some(ValueRef::Large(large)) => {
+                encoder.bulk_head(range.len());
+                out.insert(large, range.start, range.len());
+                out.bytes.extend_from_slice(b"\r\n");
+            }
+            None => encoder.bulk(b""),
+        }
+        value.is_some()
+    });
+    call.counts.add(if is_hit { Counter::Hits } else { Counter::Misses }, 1);
+    Ok(())
+}
+
+/// The bytes from `start` to `end` of `len` ones, as Redis understands them.
+fn range(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
+    let signed = i64::try_from(len).unwrap_or(i64::MAX);
+    if start < 0 && end < 0 && start > end {
+        return 0..0;
+    }
+    let place = |at: i64| if at < 0 { signed.saturating_add(at).max(0) } else { at };
+    let (start, end) = (place(start), place(end).min(signed - 1));
+    match (usize::try_from(start), usize::try_from(end)) {
+        (Ok(start), Ok(end)) if start <= end => start..end + 1,
+        _ => 0..0,
+    }
+}
+
+/// `APPEND key value`
+pub(super) fn append<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let new = added(call, 2)?;
+    let len = compose(call, |old| vec![Part::Old(0, old), new])?;
+    call.reply().integer(i64::try_from(len).unwrap_or(i64::MAX));
+    Ok(())
+}
+
+/// `SETRANGE key offset value`
+pub(super) fn setrange<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let offset = number::parse_i64(call.args.get(2)).ok_or(Failure::NOT_INTEGER)?;
+    let offset =
+        usize::try_from(offset).map_err(|_| Failure::text("ERR offset is out of range"))?;
+    let new = added(call, 3)?;
+    if new.len() == 0 {
+        return strlen(call);
+    }
+    if offset.saturating_add(new.len()) > call.node.geometry.value_len_max {
+        return Err(TOO_LONG);
+    }
+    let len = compose(call, |old| {
+        let end = offset + new.len();
+        vec![
+            Part::Old(0, old.min(offset)),
+            Part::Zeros(offset.saturating_sub(old)),
+            new,
+            Part::Old(end.min(old), old),
+        ]
+    })?;
+    call.reply().integer(i64::try_from(len).unwrap_or(i64::MAX));
+    Ok(())
+}
+
+const TOO_LONG: Failure = Failure::text("ERR string exceeds maximum allowed size (--max-value)");
+
+/// A piece of a new value.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Part<'a> {
+    /// Bytes of the old value, from here to there.
+    Old(usize, usize),
+    New(&'a [u8]),
+    /// What was received into pages, of this length.
+    Received(usize),
+    Zeros(usize),
+}
+
+impl<'a> Part<'a> {
+    /// What a client sent: `bytes`, or what was received into pages instead.
+    ///
+    /// # Errors
+    ///
+    /// [`UpdateError`]: there was no room for it.
+    pub(super) fn sent(bytes: &'a [u8], large: Option<&LargeArg>) -> Result<Self, UpdateError> {
+        match large {
+            Some(LargeArg { refusal: Some(error), .. }) => Err(*error),
+            Some(LargeArg { writer: Some(writer), .. }) => Ok(Self::Received(writer.len())),
+            _ => Ok(Self::New(bytes)),
+        }
+    }
+
+    fn len(&self) -> usize {
+        match self {
+            Self::Old(from, to) => to - from,
+            Self::New(bytes) => bytes.len(),
+            Self::Received(len) | Self::Zeros(len) => *len,
+        }
+    }
+}
+
+/// What argument `idx` adds to a value.
+fn added<'a, C: Cells>(call: &Call<'a, '_, C>, idx: usize) -> Result<Part<'a>, Failure> {
+    Part::sent(call.args.get(idx), call.large.first()).map_err(failure_of)
+}
+
+fn failure_of(error: UpdateError) -> Failure {
+    if matches!(error, UpdateError::TooLarge { .. }) { TOO_LONG } else { error.into() }
+}
+
+/// A copy of, or a hold on, the value that is being replaced.
+enum Old {
+    Bytes(Vec<u8>),
+    Large(Arc<Large>),
+}
+
+impl Old {
+    fn len(&self) -> usize {
+        match self {
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Large(large) => large.len(),
+        }
+    }
+
+    /// Hands out the bytes from `from` to `to` in pieces.
+    fn pieces(&self, from: usize, to: usize, mut take: impl FnMut(&[u8])) {
+        match self {
+            Self::Bytes(bytes) => take(&bytes[from..to]),
+            Self::Large(large) => {
+                let mut at = from;
+                while at < to {
+                    let chunk = large.chunk_at(at);
+                    let len = chunk.len().min(to - at);
+                    take(&chunk[..len]);
+                    at += len;
+                }
+            }
+        }
+    }
+}
+
+/// Replaces the value of argument 1 by parts, which `parts` names for the length of the old one; its time to live
+/// stays. The new length.
+fn compose<'p, C: Cells>(
+    call: &mut Call<'_, '_, C>,
+    parts: impl Fn(usize) -> Vec<Part<'p>>,
+) -> Result<usize, Failure> {
+    let (key, now) = (call.key(1), call.now);
+    let default_ttl = call.node.namespaces.default_ttl(key.namespace);
+    let mut new_len = 0;
+    let parts = |old: usize, _: Option<Version>| {
+        let parts = parts(old);
+        new_len = parts.iter().map(Part::len).sum();
+        Some(parts)
+    };
+    let received = call.large.first_mut().map(|large| &mut large.writer);
+    rewrite(call.access, key, now, default_ttl, (received, parts)).map_err(failure_of)?;
+    Ok(new_len)
+}
+
+/// Replaces the value of `key` by the parts that `parts` names for the length and the version of the old one; none:
+/// nothing is done. Its time to live stays, a new one has `default_ttl`. One of the parts is `received`, if there is that.
+///
+/// # Errors
+///
+/// [`UpdateError`]; what was there stays.
+pub(super) fn rewrite<'p, C: Cells>(
+    access: &mut Access<'_, C>,
+    key: Key<'_>,
+    now: Now,
+    default_ttl: Option<Duration>,
+    (mut received, mut parts): (
+        Option<&mut Option<LargeWriter>>,
+        impl FnMut(usize, Option<Version>) -> Option<Vec<Part<'p>>>,
+    ),
+) -> Result<Outcome, UpdateError> {
+    let mut copied = 0;
+    let outcome = access.write(key.at.slot, |cell, cells| {
+        let clock = cell.clock(key.at.slot, now);
+        with_room(cells, cell, now, |cell| {
+            let mut version = None;
+            let mut content_type = OwnContentType::NONE;
+            let (old, deadlines) = match cell.peek(key, now) {
+                Lookup::Hit(entry) => {
+                    version = Some(entry.version());
+                    content_type = OwnContentType::of(entry.content_type());
+                    let value = match entry.value() {
+                        ValueRef::Bytes(bytes) => Old::Bytes(bytes.to_vec()),
+                        ValueRef::Large(large) => Old::Large(Arc::clone(large)),
+                    };
+                    (value, entry.deadlines())
+                }
+                Lookup::Miss | Lookup::Expired => (
+                    Old::Bytes(Vec::new()),
+                    Lifetime::Default.deadlines(None, (clock, default_ttl)),
+                ),
+            };
+            let Some(parts) = parts(old.len(), version) else { return Ok(Outcome::Kept) };
+            let len = parts.iter().map(Part::len).sum();
+            copied += len;
+            let kept = (deadlines, content_type.borrow());
+            let Some(writer) = received.as_deref_mut().filter(|writer| writer.is_some()) else {
+                return write_parts(cell, key, now, (&old, &parts, len), kept);
+            };
+            if let Some(writer) = writer {
+                cell.grow_large(key.namespace, writer, (len, Coming::Whole), now)?;
+                write_around(writer, &old, &parts);
+            }
+            // What it replaces need not be held while its place is found.
+            drop(old);
+            with_room(cells, cell, now, |cell| {
+                cell.update(key, now, |_| put_as(Value::Large(writer), kept.0, kept.1))
+            })
+        })
+    });
+    access.copied(copied);
+    outcome
+}
+
+fn write_parts(
+    cell: &mut ShardCell,
+    key: Key<'_>,
+    now: Now,
+    (old, parts, len): (&Old, &[Part<'_>], usize),
+    (deadlines, content_type): (Deadlines, ContentType<'_>),
+) -> Result<Outcome, UpdateError> {
+    if len <= BUFFERED_LEN_MAX {
+        let mut bytes = Vec::with_capacity(len);
+        each_piece(old, parts, |piece| bytes.extend_from_slice(piece));
+        return cell.update(key, now, |_| put_as(Value::Bytes(&bytes), deadlines, content_type));
+    }
+    let mut writer: Option<LargeWriter> =
+        Some(cell.begin_large(key.namespace, (len, Coming::Whole), now)?);
+    if let Some(writer) = &mut writer {
+        each_piece(old, parts, |piece| writer.write(piece));
+    }
+    cell.update(key, now, |_| put_as(Value::Large(&mut writer), deadlines, content_type))
+}
+
+/// Writes what belongs before and behind the part that `writer` has received.
+fn write_around(writer: &mut LargeWriter, old: &Old, parts: &[Part<'_>]) {
+    let is_received = |part: &Part<'_>| matches!(part, Part::Received(_));
+    let at = parts.iter().position(is_received).expect("what was received is a part");
+    let (before, after) = parts.split_at(at);
+    writer.shift(before.iter().map(Part::len).sum());
+    let mut offset = 0;
+    each_piece(old, before, |piece| {
+        writer.overwrite(offset, piece);
+        offset += piece.len();
+    });
+    each_piece(old, after, |piece| writer.write(piece));
+    writer.truncate();
+}
+
+fn each_piece(old: &Old, parts: &[Part<'_>], mut take: impl FnMut(&[u8])) {
+    const ZEROS: [u8; 4096] = [0; 4096];
+    for part in parts {
+        match part {
+            Part::Old(from, to) => old.pieces(*from, *to, &mut take),
+            Part::New(bytes) => take(bytes),
+            Part::Received(_) => {}
+            Part::Zeros(len) => {
+                let mut left = *len;
+                while left > 0 {
+                    let piece = left.min(ZEROS.len());
+                    take(&ZEROS[..piece]);
+                    left -= piece;
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::range;
+
+    #[test]
+    fn ranges_are_those_of_redis() {
+        for (len, start, end, expected) in [
+            (10, 0, 3, 0..4),
+            (10, -3, -1, 7..10),
+            (10, 0, -1, 0..10),
+            (10, 10, 100, 0..0),
+            (10, 5, 3, 0..0),
+            (10, -1, -3, 0..0),
+            (10, -100, 2, 0..3),
+            (10, 2, -100, 0..0),
+            (10, -100, -50, 0..1),
+            (0, 0, -1, 0..0),
+            (3, i64::MIN, i64::MAX, 0..3),
+        ] {
+            assert_eq!(range(len, start, end), expected, "{len} {start} {end}");
+        }
+    }
+}

@@ -1,0 +1,473 @@
+//! The string commands that read and write whole values.
+#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+
+use ringhold_store::entry::{
+    Decision, EntryRef, KIND_BYTES, Lookup, Outcome, Put, Value, ValueRef,
+};
+use ringhold_store::large::LargeWriter;
+use ringhold_store::shard::Probe;
+use ringhold_types::entry::{ContentType, Deadlines};
+use ringhold_types::time::{Now, UnixTime};
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::encode::Encoder;
+use ringhold_wire::resp::table::CommandId;
+
+use super::options::{Base, ExpiryOption, Lifetime, Unit};
+use super::{Call, Done, Failure};
+use crate::args::LargeArg;
+use crate::output::Output;
+use crate::shard::access::{Cells, with_room};
+use crate::shard::{Key, ShardCell};
+use crate::state::NodeState;
+use crate::stats::{CallId, Counter, Counts};
+
+/// When SET writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    Always,
+    IfAbsent,
+    IfPresent,
+    /// If the value equals this argument.
+    IfEqual(usize),
+}
+
+/// What SET and its relatives ask for.
+#[derive(Clone, Copy, Debug)]
+struct SetOptions {
+    condition: Condition,
+    lifetime: Lifetime,
+    is_old_wanted: bool,
+}
+
+impl SetOptions {
+    const PLAIN: Self =
+        Self { condition: Condition::Always, lifetime: Lifetime::Default, is_old_wanted: false };
+}
+
+/// Appends a stored value as a bulk string.
+#[inline]
+pub(super) fn bulk_of(entry: &EntryRef<'_>, out: &mut Output, protocol: Protocol) {
+    match entry.value() {
+        ValueRef::Bytes(bytes) => Encoder::new(&mut out.bytes, protocol).bulk(bytes),
+        ValueRef::Large(large) => {
+            Encoder::new(&mut out.bytes, protocol).bulk_head(large.len());
+            out.insert(large, 0, large.len());
+            out.bytes.extend_from_slice(b"\r\n");
+        }
+    }
+}
+
+/// Answers a `GET` with what was looked up; whether there was a value. `None`, and nothing appended, when the entry's time is
+/// over: that has to be made a change first.
+#[must_use]
+pub(crate) fn answer_get(lookup: Lookup<'_>, protocol: Protocol, out: &mut Output) -> Option<bool> {
+    match lookup {
+        Lookup::Hit(entry) => {
+            bulk_of(&entry, out, protocol);
+            Some(true)
+        }
+        Lookup::Miss => {
+            Encoder::new(&mut out.bytes, protocol).null();
+            Some(false)
+        }
+        Lookup::Expired => None,
+    }
+}
+
+/// Appends the value of `key`, or null.
+fn read<C: Cells>(call: &mut Call<'_, '_, C>, key: Key<'_>) {
+    let protocol = call.session.protocol;
+    read_as(call, key, |_, lookup, out| answer_get(lookup, protocol, out));
+}
+
+/// Appends what `answer` makes of what `key` has in its cell, and counts whether that was a value. `None`, and nothing appended: the entry's time is over;
+/// then it is null.
+#[inline]
+pub(super) fn read_as<C: Cells>(
+    call: &mut Call<'_, '_, C>,
+    key: Key<'_>,
+    answer: impl FnOnce(&ShardCell, Lookup<'_>, &mut Output) -> Option<bool>,
+) {
+    let now = call.now;
+    let out = &mut *call.out;
+    let is_quiet = call.session.is_no_touch;
+    let found = call.access.read(key.at.slot, |cell| {
+        let lookup = if is_quiet { cell.peek(key, now) } else { cell.lookup(key, now) };
+        answer(cell, lookup, out)
+    });
+    if found.is_none() {
+        call.access.write(key.at.slot, |cell, _| cell.reap(key, now));
+        call.reply().null();
+    }
+    let counter = if found == Some(true) { Counter::Hits } else { Counter::Misses };
+    call.counts.add(counter, 1);
+}
+
+/// `SET key value`, nothing else, of a client in no transaction; the cell is the key's.
+#[inline]
+pub(crate) fn set_plain<C: Cells>(
+    key: Key<'_>,
+    value: &[u8],
+    probe: Probe,
+    (cell, cells, node, now): (&mut ShardCell, &C, &NodeState, Now),
+    counts: &mut Counts,
+    out: &mut Output,
+) {
+    let default_ttl = node.namespaces.default_ttl(key.namespace);
+    let is_replaced = default_ttl.is_none() && cell.replace(&probe, key, now, value).is_some();
+    if !is_replaced {
+        let clock = cell.clock(key.at.slot, now);
+        let deadlines = Lifetime::Default.deadlines(None, (clock, default_ttl));
+        let written = with_room(cells, cell, now, |cell| {
+            cell.update(key, now, |_| put(Value::Bytes(value), deadlines))
+        });
+        if let Err(error) = written {
+            let Failure(text) = error.into();
+            counts.error(&text);
+            counts.failed(CallId::plain(CommandId::Set));
+            Encoder::new(&mut out.bytes, Protocol::Two).error(&text);
+            return;
+        }
+    }
+    Encoder::new(&mut out.bytes, Protocol::Two).ok();
+}
+
+/// `GET key`
+pub(super) fn get<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let key = call.key(1);
+    read(call, key);
+    Ok(())
+}
+
+/// `MGET key [key …]`
+pub(super) fn mget<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let count = call.args.len() - 1;
+    let start = call.out.bytes.len();
+    call.reply().array(count);
+    let mut copied_len = 0;
+    for idx in 1..=count {
+        let (key, inserts) = (call.key(idx), call.out.inserts.len());
+        read(call, key);
+        // The last value is not counted yet: one may be longer than the limit.
+        call.check_reply_with(start, copied_len)?;
+        copied_len += call.copied_len(inserts);
+    }
+    Ok(())
+}
+
+/// `SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+pub(super) fn set<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    if call.args.len() == 3 {
+        store(call, 2, SetOptions::PLAIN)?;
+        call.reply().ok();
+        return Ok(());
+    }
+    let options = set_options(call)?;
+    let is_written = store(call, 2, options)?;
+    match (options.is_old_wanted, is_written) {
+        (true, _) => {}
+        (false, true) => call.reply().ok(),
+        (false, false) => call.reply().null(),
+    }
+    Ok(())
+}
+
+fn set_options<C: Cells>(call: &Call<'_, '_, C>) -> Result<SetOptions, Failure> {
+    let (mut options, mut time) = (SetOptions::PLAIN, None);
+    let mut idx = 3;
+    while idx < call.args.len() {
+        let word = call.args.get(idx).to_ascii_lowercase();
+        // A word may be repeated, but for those that take another.
+        let is_free = |wanted| [Condition::Always, wanted].contains(&options.condition);
+        match word.as_slice() {
+            b"nx" if is_free(Condition::IfAbsent) => options.condition = Condition::IfAbsent,
+            b"xx" if is_free(Condition::IfPresent) => options.condition = Condition::IfPresent,
+            b"ifeq" if is_free(Condition::Always) && idx + 1 < call.args.len() => {
+                options.condition = Condition::IfEqual(idx + 1);
+                idx += 1;
+            }
+            b"get" => options.is_old_wanted = true,
+            b"keepttl" if time.is_none() => options.lifetime = Lifetime::Keep,
+            _ if options.lifetime == Lifetime::Default => {
+                time = Some(call.time(idx, time)?);
+                idx += 1;
+            }
+            _ => return Err(Failure::SYNTAX),
+        }
+        idx += 1;
+    }
+    if let Some(time) = time {
+        options.lifetime = call.lifetime(time, "set")?;
+    }
+    Ok(options)
+}
+
+/// `SETEX key seconds value`, `PSETEX key milliseconds value`
+pub(super) fn setex<C: Cells>(command: &str, call: &mut Call<'_, '_, C>) -> Done {
+    let unit = if command.starts_with('p') { Unit::Millis } else { Unit::Seconds };
+    let lifetime = call.lifetime(ExpiryOption { idx: 2, unit, base: Base::Now }, command)?;
+    store(call, 3, SetOptions { lifetime, ..SetOptions::PLAIN })?;
+    call.reply().ok();
+    Ok(())
+}
+
+/// `SETNX key value`
+pub(super) fn setnx<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let is_written =
+        store(call, 2, SetOptions { condition: Condition::IfAbsent, ..SetOptions::PLAIN })?;
+    call.reply().integer(i64::from(is_written));
+    Ok(())
+}
+
+/// `GETSET key value`
+pub(super) fn getset<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    store(call, 2, SetOptions { is_old_wanted: true, ..SetOptions::PLAIN })?;
+    Ok(())
+}
+
+/// Writes argument `value_idx` to the key that is argument 1, if the condition holds; whether it did. Appends the
+/// old value when it is wanted.
+fn store<C: Cells>(
+    call: &mut Call<'_, '_, C>,
+    value_idx: usize,
+    options: SetOptions,
+) -> Result<bool, Failure> {
+    let key = call.key(1);
+    let (now, protocol, args) = (call.now, call.session.protocol, call.args);
+    let default_ttl = call.node.namespaces.default_ttl(key.namespace);
+    check_received(call)?;
+    let mut large = large_value(call.large, value_idx);
+    let out = &mut *call.out;
+    let mark = (out.bytes.len(), out.inserts.len());
+    let mut hits = None;
+    let outcome = call.access.write(key.at.slot, |cell, cells| {
+        let clock = cell.clock(key.at.slot, now);
+        with_room(cells, cell, now, |cell| {
+            out.truncate(mark.0, mark.1);
+            let large = large.as_deref_mut();
+            cell.update(key, now, |old| {
+                if options.is_old_wanted {
+                    hits = Some(old.is_some());
+                    match &old {
+                        Some(entry) => bulk_of(entry, out, protocol),
+                        None => Encoder::new(&mut out.bytes, protocol).null(),
+                    }
+                }
+                let holds = match options.condition {
+                    Condition::Always => true,
+                    Condition::IfAbsent => old.is_none(),
+                    Condition::IfPresent => old.is_some(),
+                    Condition::IfEqual(idx) => {
+                        old.as_ref().is_some_and(|entry| equals(entry.value(), args.get(idx)))
+                    }
+                };
+                if !holds {
+                    return Decision::Keep;
+                }
+                let value = large.map_or_else(|| Value::Bytes(args.get(value_idx)), Value::Large);
+                put(value, options.lifetime.deadlines(old.as_ref(), (clock, default_ttl)))
+            })
+        })
+    })?;
+    match hits {
+        Some(true) => call.counts.add(Counter::Hits, 1),
+        Some(false) => call.counts.add(Counter::Misses, 1),
+        None => {}
+    }
+    Ok(matches!(outcome, Outcome::Put { .. }))
+}
+
+/// Fails when there was no room for an argument that came as a large value.
+fn check_received<C: Cells>(call: &Call<'_, '_, C>) -> Done {
+    call.large.iter().find_map(|large| large.refusal).map_or(Ok(()), |error| Err(error.into()))
+}
+
+/// The pages that argument `idx` was received into, if it was.
+fn large_value(large: &mut [LargeArg], idx: usize) -> Option<&mut Option<LargeWriter>> {
+    // They are in the order of the arguments.
+    let at = large.binary_search_by_key(&idx, |large| large.idx).ok()?;
+    large.get_mut(at).map(|large| &mut large.writer).filter(|writer| writer.is_some())
+}
+
+/// Whether a stored value has these bytes.
+fn equals(value: ValueRef<'_>, bytes: &[u8]) -> bool {
+    match value {
+        ValueRef::Bytes(stored) => stored == bytes,
+        ValueRef::Large(large) if large.len() == bytes.len() => {
+            let mut rest = bytes;
+            large.chunks().all(|chunk| {
+                let (start, after) = rest.split_at(chunk.len());
+                rest = after;
+                start == chunk
+            })
+        }
+        ValueRef::Large(_) => false,
+    }
+}
+
+/// Plain bytes as the content of an entry.
+pub(super) fn put(value: Value<'_>, deadlines: Deadlines) -> Decision<'_> {
+    put_as(value, deadlines, ContentType::NONE)
+}
+
+/// The same, of a content type: that of what is changed in place.
+pub(super) fn put_as<'v>(
+    value: Value<'v>,
+    deadlines: Deadlines,
+    content_type: ContentType<'v>,
+) -> Decision<'v> {
+    Decision::Put(Put { value, kind: KIND_BYTES, deadlines, client_flags: 0, content_type })
+}
+
+/// `MSET key value [key value …]`: seen by others at once.
+pub(super) fn mset<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    check_pairs(call, "mset")?;
+    check_received(call)?;
+    call.holding(|call| call.shards_of_keys(CommandId::MSet), put_pairs)?;
+    call.reply().ok();
+    Ok(())
+}
+
+/// `MSETNX key value [key value …]`
+pub(super) fn msetnx<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    check_pairs(call, "msetnx")?;
+    check_received(call)?;
+    let is_done = call.holding(
+        |call| call.shards_of_keys(CommandId::MSetNx),
+        |call| {
+            let now = call.now;
+            let exists = (1..call.args.len()).step_by(2).any(|idx| {
+                let key = call.key(idx);
+                call.access.read(key.at.slot, |cell| matches!(cell.peek(key, now), Lookup::Hit(_)))
+            });
+            if exists { Ok(false) } else { put_pairs(call).map(|()| true) }
+        },
+    )?;
+    call.reply().integer(i64::from(is_done));
+    Ok(())
+}
+
+fn check_pairs<C: Cells>(call: &Call<'_, '_, C>, name: &str) -> Done {
+    if call.args.len().is_multiple_of(2) {
+        return Err(Failure::owned(format!("ERR wrong number of arguments for '{name}' command")));
+    }
+    Ok(())
+}
+
+/// Writes all pairs. One that finds no room ends it: what was written until then stays, and the answer says so.
+fn put_pairs<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let now = call.now;
+    let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
+    let pairs = (call.args.len() - 1) / 2;
+    for pair in 0..pairs {
+        let (key, value) = (call.key(1 + 2 * pair), call.args.get(2 + 2 * pair));
+        let mut large = large_value(call.large, 2 + 2 * pair);
+        let written = call.access.write(key.at.slot, |cell, cells| {
+            let clock = cell.clock(key.at.slot, now);
+            with_room(cells, cell, now, |cell| {
+                let large = large.as_deref_mut();
+                cell.update(key, now, |_| {
+                    let value = large.map_or(Value::Bytes(value), Value::Large);
+                    put(value, Lifetime::Default.deadlines(None, (clock, default_ttl)))
+                })
+            })
+        });
+        if let Err(error) = written {
+            let Failure(why) = Failure::from(error);
+            return Err(if pair == 0 {
+                Failure(why)
+            } else {
+                Failure::owned(format!("INDOUBT {pair} of {pairs} keys were written, then: {why}"))
+            });
+        }
+    }
+    Ok(())
+}
+
+/// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
+pub(super) fn getex<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    if call.args.len() == 2 {
+        return get(call);
+    }
+    let (mut time, mut is_persisted) = (None, false);
+    let mut idx = 2;
+    while idx < call.args.len() {
+        if call.args.is(idx, "persist") && time.is_none() {
+            is_persisted = true;
+            idx += 1;
+        } else if is_persisted {
+            return Err(Failure::SYNTAX);
+        } else {
+            time = Some(call.time(idx, time)?);
+            idx += 2;
+        }
+    }
+    let lifetime = time.map_or(Ok(Lifetime::Never), |time| call.lifetime(time, "getex"));
+    // As in Redis, the number does not matter when there is no key.
+    let mut done = Ok(());
+    take(call, |entry, clock| {
+        let end = match &lifetime {
+            Ok(lifetime) => lifetime.end(clock),
+            Err(failure) => {
+                done = Err(failure.clone());
+                return Decision::Keep;
+            }
+        };
+        match end {
+            Some(end) if end <= clock => Decision::Delete,
+            None if entry.deadlines().hard.is_none() => Decision::Keep,
+            hard => Decision::Touch(Deadlines { hard, soft: None }),
+        }
+    })?;
+    done
+}
+
+/// `GETDEL key`
+pub(super) fn getdel<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    take(call, |_, _| Decision::Delete)
+}
+
+/// Answers the value of argument 1 and does with the entry what `decide` says, given the clock of its slot.
+fn take<C: Cells>(
+    call: &mut Call<'_, '_, C>,
+    mut decide: impl FnMut(&EntryRef<'_>, UnixTime) -> Decision<'static>,
+) -> Done {
+    let (key, now, protocol) = (call.key(1), call.now, call.session.protocol);
+    let (out, counts) = (&mut *call.out, &mut *call.counts);
+    let mark = (out.bytes.len(), out.inserts.len());
+    let mut is_hit = false;
+    call.access.write(key.at.slot, |cell, cells| {
+        let clock = cell.clock(key.at.slot, now);
+        with_room(cells, cell, now, |cell| {
+            out.truncate(mark.0, mark.1);
+            cell.update(key, now, |old| {
+                is_hit = old.is_some();
+                match old {
+                    Some(entry) => {
+                        bulk_of(&entry, out, protocol);
+                        decide(&entry, clock)
+                    }
+                    None => {
+                        Encoder::new(&mut out.bytes, protocol).null();
+                        Decision::Keep
+                    }
+                }
+            })
+        })
+    })?;
+    counts.add(if is_hit { Counter::Hits } else { Counter::Misses }, 1);
+    Ok(())
+}
+
+/// `DELIFEQ key value`, as in Valkey 9.
+pub(super) fn delifeq<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let (key, now, expected) = (call.key(1), call.now, call.args.get(2));
+    let outcome = call.access.write(key.at.slot, |cell, _| {
+        cell.update(key, now, |old| match old {
+            Some(entry) if equals(entry.value(), expected) => Decision::Delete,
+            Some(_) | None => Decision::Keep,
+        })
+    })?;
+    call.reply().integer(i64::from(outcome == Outcome::Deleted));
+    Ok(())
+}

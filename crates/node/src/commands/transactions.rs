@@ -1,0 +1,226 @@
+//! Transactions: `MULTI` queues commands, `EXEC` executes them while all their shards are held, and only if no watched
+//! key was changed.
+#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+
+use ringhold_types::time::Now;
+use ringhold_wire::resp::table::CommandId;
+
+use super::{Call, Done, Failure, REPLIES_TOO_LONG, REPLY_LEN_MAX, internal, run};
+use crate::session::queue::Queue;
+use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
+use crate::shard::Key;
+use crate::shard::access::{Access, Cells};
+use crate::stats::CallId;
+
+/// `MULTI`
+pub(super) fn multi<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    if call.session.queue.is_some() {
+        return Err(Failure::text("ERR MULTI calls can not be nested"));
+    }
+    call.session.queue = Some(Box::default());
+    call.reply().ok();
+    Ok(())
+}
+
+/// Keeps a command for `EXEC`.
+pub(super) fn queue<C: Cells>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done {
+    let args = call.args;
+    call.check_kept(call.session.queue.as_ref().map_or(0, |queue| queue.held_len()))?;
+    let Some(queue) = &mut call.session.queue else { return Ok(()) };
+    if !queue.push(id, args) {
+        queue.is_broken = true;
+        return Err(Failure::text("ERR the transaction would exceed 64 MiB"));
+    }
+    call.reply().simple("QUEUED");
+    Ok(())
+}
+
+/// `DISCARD`
+pub(super) fn discard<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    if call.session.queue.take().is_none() {
+        return Err(Failure::text("ERR DISCARD without MULTI"));
+    }
+    forget_watched(call.session, call.access);
+    call.reply().ok();
+    Ok(())
+}
+
+/// `WATCH key [key …]`
+pub(super) fn watch<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    if call.session.queue.is_some() {
+        return Err(Failure::text("ERR WATCH inside MULTI is not allowed"));
+    }
+    let (now, namespace) = (call.now, call.session.namespace);
+    for idx in 1..call.args.len() {
+        let key = call.key(idx);
+        let name = (namespace, key.at.hash);
+        if call.session.watched.contains_key(&name) {
+            continue;
+        }
+        if call.session.watched.len() >= WATCHED_MAX {
+            return Err(Failure::TOO_MANY_WATCHED);
+        }
+        // What is watched by then stays so: the command goes on with the next key.
+        call.check_kept(call.session.watched_len)?;
+        let token = call.access.write(key.at.slot, |cell, _| {
+            cell.reap(key, now);
+            cell.watch(key, now)
+        });
+        call.session.watch(Watched {
+            at: key.at,
+            token,
+            is_detached: false,
+            key: key.bytes.into(),
+        });
+    }
+    call.reply().ok();
+    Ok(())
+}
+
+/// `UNWATCH`
+pub(super) fn unwatch<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    forget_watched(call.session, call.access);
+    call.reply().ok();
+    Ok(())
+}
+
+/// Ends the watching of every key of a session; to be called before a session with watched keys is dropped.
+pub fn forget_watched<C: Cells>(session: &mut RespSession, access: &mut Access<'_, C>) {
+    for ((namespace, _), watched) in std::mem::take(&mut session.watched) {
+        if !watched.is_detached {
+            access.write(watched.at.slot, |cell, _| cell.unwatch(namespace, watched.at));
+        }
+    }
+    session.watched_len = 0;
+}
+
+/// Takes the watched keys from a session whose transaction is executed in rounds: its guards end the watches.
+pub(crate) fn detach_watched<C: Cells>(
+    session: &mut RespSession,
+    access: &mut Access<'_, C>,
+    now: Now,
+) {
+    for watched in session.watched.values_mut().filter(|watched| !watched.is_detached) {
+        access.write(watched.at.slot, |cell, _| cell.detach_watch(watched.at, watched.token, now));
+        watched.is_detached = true;
+    }
+    forget_watched(session, access);
+}
+
+/// `EXEC`
+pub(super) fn exec<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    if !call.may_exceed && call.node.held.is_spent() {
+        return Err(Failure::NO_ROOM);
+    }
+    let Some(queue) = call.session.queue.take() else {
+        return Err(Failure::text("ERR EXEC without MULTI"));
+    };
+    if queue.is_broken {
+        forget_watched(call.session, call.access);
+        return Err(Failure::text("EXECABORT Transaction discarded because of previous errors."));
+    }
+    let is_done = call.holding(|call| shards_of(&queue, call), |call| execute(&queue, call));
+    if is_done {
+        return Ok(());
+    }
+    call.reply().null_array();
+    Ok(())
+}
+
+/// Ends the transaction, if one is open, because its `EXEC` is refused for `why`; what that is answered.
+pub(super) fn abort<C: Cells>(call: &mut Call<'_, '_, C>, Failure(why): &Failure) -> Failure {
+    call.session.queue = None;
+    forget_watched(call.session, call.access);
+    let why = why.strip_prefix("ERR ").unwrap_or(why);
+    Failure::owned(format!("EXECABORT Transaction discarded because of: {why}"))
+}
+
+/// The shards of all keys of a transaction, the watched ones included; all shards when a command walks over them.
+fn shards_of<C: Cells>(queue: &Queue, call: &Call<'_, '_, C>) -> Vec<usize> {
+    let cells = call.access.cells();
+    let mut shards: Vec<usize> =
+        call.session.watched.values().map(|watched| cells.shard_of(watched.at.slot)).collect();
+    for (id, args) in queue.iter() {
+        if walks_over_all(id) {
+            return (0..cells.count()).collect();
+        }
+        let sub = id.command().subcommand(args.get(1));
+        shards.extend(
+            sub.unwrap_or_else(|| id.command())
+                .key_words(args.len())
+                .map(|idx| cells.shard_of(call.node.hash_seed.key(args.get(idx)).slot)),
+        );
+    }
+    if shards.is_empty() {
+        // Something is held in any case, so that all of it is one step.
+        shards.push(0);
+    }
+    shards
+}
+
+/// Whether a command touches shards beyond those of the keys that follow its name.
+const fn walks_over_all(id: CommandId) -> bool {
+    matches!(
+        id,
+        CommandId::Scan
+            | CommandId::Keys
+            | CommandId::RandomKey
+            | CommandId::DbSize
+            | CommandId::FlushDb
+            | CommandId::FlushAll
+            | CommandId::Info
+            | CommandId::Config
+            | CommandId::Object
+            | CommandId::Memory
+    )
+}
+
+/// Executes the queue while its shards are held; false, and nothing done, when a watched key was changed.
+fn execute<C: Cells>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
+    let now = call.now;
+    let mut is_changed = !internal::guards_hold(queue, call);
+    for ((namespace, _), watched) in &call.session.watched {
+        let key = Key { namespace: *namespace, bytes: &watched.key, at: watched.at };
+        is_changed |= call.access.write(watched.at.slot, |cell, _| {
+            // An entry whose time has come since is a changed one.
+            cell.reap(key, now);
+            cell.is_changed(watched.at, watched.token)
+        });
+    }
+    forget_watched(call.session, call.access);
+    if is_changed {
+        return false;
+    }
+    let (start, mut copied_len) = (call.out.bytes.len(), 0);
+    call.reply().array(queue.len());
+    for (id, args) in queue.iter() {
+        let mark = (call.out.bytes.len(), call.out.inserts.len());
+        let mut inner = Call {
+            node: call.node,
+            session: &mut *call.session,
+            access: &mut *call.access,
+            now,
+            args,
+            large: &mut [],
+            may_exceed: true,
+            counts: &mut *call.counts,
+            out: &mut *call.out,
+        };
+        // A command whose reply is one too many has been executed all the same: a transaction is not undone.
+        let done = run(id, &mut inner)
+            .and_then(|()| check_replies(call.out.bytes.len() - start + copied_len));
+        if let Err(Failure(text)) = done {
+            call.out.truncate(mark.0, mark.1);
+            call.counts.error(&text);
+            call.counts.failed(CallId::of(id, args.get(1)));
+            call.reply().error(&text);
+        }
+        copied_len += call.copied_len(mark.1);
+    }
+    true
+}
+
+/// Fails when the replies of a transaction, `len` bytes, have become too long together.
+fn check_replies(len: usize) -> Done {
+    if len > REPLY_LEN_MAX { Err(Failure::text(REPLIES_TOO_LONG)) } else { Ok(()) }
+}

@@ -1,0 +1,227 @@
+//! The string commands that know the versions of entries: `EX…`, with the names, words and replies of [TairString](https://github.com/tair-opensource/TairString).
+//!
+//! Versions are the store's, the same that `ETag` tells over HTTP: they grow with every write, not by one, and none can be chosen (`ABS`, `EXSETVER`). Of our own
+//! are `WITHTTL`, `STALEFOR`, and `KEEPTTL` beside a time in `EXINCRBY`.
+
+use ringhold_store::entry::{EntryRef, Lookup};
+use ringhold_types::entry::{ContentType, Version};
+use ringhold_types::time::Duration;
+use ringhold_wire::resp::encode::Encoder;
+
+use super::ops::{self, Addition, New, NotAdded, NotStored, Terms};
+use super::options::{ExpiryOption, Lifetime};
+use super::strings::{bulk_of, read_as};
+use super::{Call, Done, Failure};
+use crate::shard::access::Cells;
+use crate::shard::content_types::ABSENT;
+
+/// The version that a write names is not the entry's.
+const STALE_VERSION: Failure = Failure::text("ERR update version is stale");
+/// A version that is none.
+const NOT_VERSION: Failure = Failure::text("ERR version is not an integer or out of range");
+const ENDLESS: Failure = Failure::text("ERR STALEFOR needs a time to live to begin after");
+
+/// `EXGET key [WITHTTL]`: the value and its version; with `WITHTTL` also the milliseconds until it is over or stale, below 1 since it is stale, null if that is never. Where an entry only remembers
+/// that there is no value there is none.
+pub(super) fn exget<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let is_ttl_wanted = match call.args.len() {
+        2 => false,
+        3 if call.args.is(2, "withttl") => true,
+        _ => return Err(Failure::SYNTAX),
+    };
+    let (key, now, node, protocol) = (call.key(1), call.now, call.node, call.session.protocol);
+    let is_absence = |entry: &EntryRef<'_>| {
+        let has_type = entry.content_type() != ContentType::NONE;
+        let text = || node.content_types.text(entry.content_type());
+        entry.value().is_empty() && has_type && *text() == *ABSENT.as_bytes()
+    };
+    read_as(call, key, |cell, lookup, out| match lookup {
+        Lookup::Hit(entry) if !is_absence(&entry) => {
+            Encoder::new(&mut out.bytes, protocol).array(if is_ttl_wanted { 3 } else { 2 });
+            bulk_of(&entry, out, protocol);
+            let mut reply = Encoder::new(&mut out.bytes, protocol);
+            reply.integer(signed(entry.version().0));
+            let deadlines = entry.deadlines();
+            match deadlines.soft.or(deadlines.hard) {
+                _ if !is_ttl_wanted => {}
+                Some(end) => {
+                    let clock = cell.clock(key.at.slot, now);
+                    reply.integer(signed(end.as_millis()) - signed(clock.as_millis()));
+                }
+                None => reply.null(),
+            }
+            Some(true)
+        }
+        Lookup::Hit(_) | Lookup::Miss => {
+            Encoder::new(&mut out.bytes, protocol).null();
+            Some(false)
+        }
+        Lookup::Expired => None,
+    });
+    Ok(())
+}
+
+/// When a write is done.
+#[derive(Clone, Copy, Debug, Default)]
+struct Condition {
+    /// Whether there must be an entry, or must be none.
+    is_there: Option<bool>,
+    /// The version that an entry must have, if there is one.
+    version: Option<Version>,
+}
+
+impl Condition {
+    fn holds(self, before: Option<Version>) -> bool {
+        self.is_there.is_none_or(|is_there| before.is_some() == is_there)
+            && before.is_none_or(|before| self.version.is_none_or(|version| before == version))
+    }
+
+    /// Answers a write that was not done since the entry had the version `before`.
+    fn refuse<C: Cells>(self, before: Option<Version>, call: &mut Call<'_, '_, C>) -> Done {
+        if self.is_there.is_some_and(|is_there| before.is_some() != is_there) {
+            call.reply().null();
+            return Ok(());
+        }
+        Err(STALE_VERSION)
+    }
+}
+
+/// The words behind the second argument of a write.
+#[derive(Clone, Copy, Debug, Default)]
+struct Options {
+    condition: Condition,
+    time: Option<ExpiryOption>,
+    is_end_kept: bool,
+    stale_for: Option<Duration>,
+    first: Option<i64>,
+    is_version_wanted: bool,
+}
+
+impl Options {
+    fn parse<C: Cells>(call: &Call<'_, '_, C>, command: &str) -> Result<Self, Failure> {
+        let mut options = Self::default();
+        let mut idx = 3;
+        while idx < call.args.len() {
+            let Condition { is_there, version } = &mut options.condition;
+            let has_next = idx + 1 < call.args.len();
+            match call.args.get(idx).to_ascii_lowercase().as_slice() {
+                b"nx" if *is_there != Some(true) => *is_there = Some(false),
+                b"xx" if *is_there != Some(false) => *is_there = Some(true),
+                b"keepttl" => options.is_end_kept = true,
+                b"withversion" => options.is_version_wanted = true,
+                b"ver" if version.is_none() && has_next => {
+                    idx += 1;
+                    *version = Some(call.version(idx)?);
+                }
+                b"def" if options.first.is_none() && has_next => {
+                    idx += 1;
+                    options.first = Some(call.integer(idx)?);
+                }
+                b"stalefor" if options.stale_for.is_none() && has_next => {
+                    idx += 1;
+                    let millis = u64::try_from(call.integer(idx)?).ok().filter(|it| *it > 0);
+                    let millis = millis.ok_or_else(|| Failure::invalid_expire(command))?;
+                    options.stale_for = Some(Duration::from_millis(millis));
+                }
+                _ => {
+                    options.time = Some(call.time(idx, options.time)?);
+                    idx += 1;
+                }
+            }
+            idx += 1;
+        }
+        Ok(options)
+    }
+
+    /// How long an entry lives that is made, or one that is there and does not keep its end.
+    fn terms<C: Cells>(
+        &self,
+        call: &Call<'_, '_, C>,
+        otherwise: Lifetime,
+        command: &str,
+    ) -> Result<Terms, Failure> {
+        let lifetime = self.time.map_or(Ok(otherwise), |time| call.lifetime(time, command))?;
+        let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
+        Ok(Terms { lifetime, stale_for: self.stale_for, default_ttl })
+    }
+}
+
+/// `EXSET key value [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [STALEFOR ms] [WITHVERSION]`: null when `NX` or `XX` does not hold. A key that is not there has no version to compare: with
+/// `XX` it is not written.
+pub(super) fn exset<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let options = Options::parse(call, "exset")?;
+    let Options { condition, is_end_kept, stale_for, .. } = options;
+    if options.first.is_some() || is_end_kept && (options.time.is_some() || stale_for.is_some()) {
+        return Err(Failure::SYNTAX);
+    }
+    let otherwise = if is_end_kept { Lifetime::Keep } else { Lifetime::Default };
+    let terms = options.terms(call, otherwise, "exset")?;
+    let (key, now) = (call.key(1), call.now);
+    let new = New {
+        bytes: call.args.get(2),
+        large: call.large.first_mut(),
+        content_type: ContentType::NONE,
+        terms,
+        lease: None,
+    };
+    match ops::put(call.access, (key, now), new, |before| condition.holds(before))? {
+        Ok(stored) if options.is_version_wanted => call.reply().integer(signed(stored.version.0)),
+        Ok(_) => call.reply().ok(),
+        Err(NotStored::Condition(before)) => return condition.refuse(before, call),
+        Err(NotStored::Endless | NotStored::LeaseLost) => return Err(ENDLESS),
+    }
+    Ok(())
+}
+
+/// `EXCAD key version`: 1 when the key was deleted, 0 when it has another version, -1 when it is not there.
+pub(super) fn excad<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let version = call.version(2)?;
+    let (key, now) = (call.key(1), call.now);
+    let found = ops::delete(call.access, (key, now), |before| before == Some(version))?;
+    let is_there = found.version.is_some();
+    call.reply().integer(if is_there { i64::from(found.is_deleted) } else { -1 });
+    Ok(())
+}
+
+/// `EXINCRBY key increment [DEF first] [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms] [KEEPTTL] [WITHVERSION]`: a missing counter becomes `first`, to which nothing is added, or the increment. Without `KEEPTTL` the time to live is
+/// that of this command, also when there was another; with it, that is only for a counter which begins.
+pub(super) fn exincrby<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+    let by = call.integer(2)?;
+    let options = Options::parse(call, "exincrby")?;
+    let Options { condition, is_end_kept, .. } = options;
+    if options.stale_for.is_some() {
+        return Err(Failure::SYNTAX);
+    }
+    let terms = options.terms(call, Lifetime::Default, "exincrby")?;
+    let addition = Addition { by, first: Some(options.first.unwrap_or(by)), terms, is_end_kept };
+    let (key, now) = (call.key(1), call.now);
+    match ops::add(call.access, (key, now), addition, |before| condition.holds(before))? {
+        Ok((sum, Version(version))) => {
+            let mut reply = call.reply();
+            if options.is_version_wanted {
+                reply.array(2);
+            }
+            reply.integer(sum);
+            if options.is_version_wanted {
+                reply.integer(signed(version));
+            }
+            Ok(())
+        }
+        Err(NotAdded::Condition(before)) => condition.refuse(before, call),
+        Err(NotAdded::NotInteger) => Err(Failure::NOT_INTEGER),
+        Err(NotAdded::Overflow) => Err(Failure::OVERFLOW),
+    }
+}
+
+impl<C: Cells> Call<'_, '_, C> {
+    /// Argument `idx` as a version.
+    fn version(&self, idx: usize) -> Result<Version, Failure> {
+        let version = self.integer(idx).ok().and_then(|version| u64::try_from(version).ok());
+        version.map(Version).filter(|version| *version <= Version::MAX).ok_or(NOT_VERSION)
+    }
+}
+
+/// Versions and times have fewer than 63 bits.
+fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}

@@ -1,0 +1,275 @@
+//! Requests that other members execute: what is asked of whom.
+
+use ringhold_cluster::map::view::View;
+use ringhold_cluster::replication::Ticket;
+use ringhold_types::id::{MapIdx, Member, NamespaceId};
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Duration;
+use ringhold_wire::http::decode::Method;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::table::CommandId;
+
+use super::hot_key_cache::Borrow;
+use super::route::{Step, Touched, With};
+use super::{Read, Turn, What};
+use crate::args::Args;
+use crate::commands::{self, Failure, cluster};
+use crate::forward_frame::{Ask, Frame, Language, ticket};
+use crate::routing::merge::Merge;
+use crate::routing::split::{self, Divided, PartOf, Scope};
+use crate::session::reply_queue::{Part, Parts, Route, Waits};
+use crate::session::resp::Replies;
+use crate::session::{Fate, Session, Speaks};
+use crate::shard::access::Cells;
+use crate::stats::Counter;
+
+/// So long a client is not sent to another member that may not know yet that it has the slot now, and would send it back:
+/// clients follow a few redirections only. Members tell each other every 50 ms which map they act on.
+const SENT_BACK_MAX: Duration = Duration::from_millis(250);
+
+/// Whether those who have these slots are known to act on a map that says so; who is dead sends nobody back.
+fn know(view: &View, slots: &[Slot]) -> bool {
+    slots.iter().all(|&slot| {
+        let config = view.map.slot(slot);
+        let primary = config.primary.filter(|primary| view.map.is_alive(*primary));
+        primary.is_none_or(|primary| view.leases.has_applied(primary, config.ver))
+    })
+}
+
+impl Turn {
+    /// Sees to a request that this member cannot execute.
+    pub(super) fn send_elsewhere<C: Cells>(
+        &mut self,
+        idx: usize,
+        (read, session): (&Read, &mut Session),
+        (Touched { scope, is_write }, is_behind): (Touched<'_>, bool),
+        with: With<'_, C>,
+    ) -> Step {
+        if let Some(guest) = &mut session.guest {
+            guest.elsewhere = Some(with.view.map.idx);
+            return Step::Done;
+        }
+        let is_one = matches!(scope, Scope::Slot(_));
+        let has_asked = session.backlog.as_ref().is_some_and(|backlog| backlog.has_asked());
+        if is_behind || !is_one && has_asked {
+            // What is under way must not be overtaken, and it may yet have to take another way.
+            return Step::Held;
+        }
+        if self.begin_procedure(idx, (read.connection, session), scope.slots(), with) {
+            return Step::Done;
+        }
+        let wants_loan = match self.borrow(idx, (read, session), is_write, with) {
+            Ok(wants_loan) => wants_loan,
+            Err(Lent) => return Step::Done,
+        };
+        if session.is_cluster_view() && !wants_loan && !know(with.view, scope.slots()) {
+            let since = *session.held_since.get_or_insert(with.now.instant);
+            if with.now.instant.since(since) < SENT_BACK_MAX {
+                return Step::Held;
+            }
+        }
+        let asked = if session.is_cluster_view() && !wants_loan {
+            Err(match scope.slots() {
+                [slot] => cluster::moved(&with.view.map, *slot),
+                _ => cluster::CROSS_SLOT,
+            })
+        } else {
+            self.parts_of(idx, (read, session), scope, with)
+        };
+        match asked {
+            Ok(divided) => {
+                session.held_since = None;
+                let touched = Touched { scope, is_write };
+                let first = self.ask(read.connection, session, (divided, touched), wants_loan);
+                if let Some(at) = self.requests[idx].key().filter(|_| wants_loan) {
+                    self.borrowed.asked(at.hash, first, with.now.instant);
+                }
+                session.fate = self.fate_after(idx);
+            }
+            Err(failure) => self.fail(idx, session, &failure, with),
+        }
+        Step::Done
+    }
+
+    /// Answers a request that is sent to nobody.
+    pub(super) fn fail<C: Cells>(
+        &mut self,
+        idx: usize,
+        session: &mut Session,
+        Failure(text): &Failure,
+        with: With<'_, C>,
+    ) {
+        let from = (self.output.bytes.len(), self.output.inserts.len());
+        commands::failed(text, &mut self.counts, &mut self.output);
+        self.end_refused(idx, session, from, with);
+    }
+
+    /// A request as what other members execute of it.
+    fn parts_of<C: Cells>(
+        &self,
+        idx: usize,
+        (read, session): (&Read, &mut Session),
+        scope: &Scope,
+        with: With<'_, C>,
+    ) -> Result<Divided, Failure> {
+        let whole = |slot, bytes, merge| Ok((vec![(Route::Slot(slot), bytes)], merge, Vec::new()));
+        let (What::Resp { args, command: Some(id), is_inline, .. }, Speaks::Resp(resp)) =
+            (&self.requests[idx].what, &mut session.speaks)
+        else {
+            let slot = scope.slots().first().copied().unwrap_or(Slot::MIN);
+            return whole(slot, self.bytes_of(idx, read).to_vec(), Merge::One);
+        };
+        if let (Scope::Slot(slot), None, false) = (scope, &resp.queue, *is_inline) {
+            // As it came.
+            return whole(*slot, self.bytes_of(idx, read).to_vec(), Merge::One);
+        }
+        let map = &with.view.map;
+        let nodes = map.nodes().filter(|(_, record)| record.is_alive);
+        let holders = nodes.filter(|(_, record)| !record.announced.is_witness);
+        let members: Vec<Member> = holders.map(|(node, record)| record.member(node)).collect();
+        let among = (with.node.hash_seed, &members[..]);
+        let input = if *is_inline { &self.inline } else { &self.input };
+        let args = Args { input, ranges: &self.ranges[args.clone()] };
+        let Some(queue) = resp.queue.take().filter(|_| *id == CommandId::Exec) else {
+            return split::split(*id, args, among).map(|(parts, merge)| (parts, merge, Vec::new()));
+        };
+        let mut primaries = scope.slots().iter().map(|slot| map.slot(*slot).primary);
+        let first = primaries.next();
+        if let [slot, ..] = scope.slots()
+            && primaries.all(|primary| Some(primary) == first)
+        {
+            return whole(*slot, split::transaction(&queue), Merge::Last);
+        }
+        split::split_queue(&queue, among)
+    }
+
+    /// What becomes of a connection after a request that others execute.
+    pub(super) fn fate_after(&self, idx: usize) -> Fate {
+        let is_kept = match &self.requests[idx].what {
+            What::Http { is_keep_alive, .. } => *is_keep_alive,
+            What::Resp { .. }
+            | What::RespBroken(_)
+            | What::HttpRefused(_)
+            | What::HandOver
+            | What::HttpContinue => true,
+        };
+        if is_kept { Fate::Open } else { Fate::Close }
+    }
+
+    /// The bytes of a request as they came.
+    fn bytes_of(&self, idx: usize, read: &Read) -> &[u8] {
+        &self.input[self.requests[idx].start..self.start_after(idx, read)]
+    }
+
+    /// The frame that asks another member for a request as it came; `None`: it does not stand in one piece.
+    pub(super) fn frame_of(&self, idx: usize, read: &Read, spoken: Spoken) -> Option<Vec<u8>> {
+        let is_whole = match &self.requests[idx].what {
+            What::Resp { is_inline, command, .. } => {
+                !is_inline && *command != Some(CommandId::Exec)
+            }
+            What::Http { .. } => true,
+            What::RespBroken(_) | What::HttpRefused(_) | What::HandOver | What::HttpContinue => {
+                false
+            }
+        };
+        is_whole.then(|| spoken.frame(self.bytes_of(idx, read), false))
+    }
+
+    /// Has other members execute the parts of a request.
+    fn ask(
+        &mut self,
+        connection: usize,
+        session: &mut Session,
+        ((parts, merge, kinds), Touched { scope, is_write }): (Divided, Touched<'_>),
+        wants_loan: bool,
+    ) -> Ticket {
+        let spoken = Spoken::of(session);
+        let part = |(to, bytes): PartOf| Part::new(spoken.frame(&bytes, wants_loan), to, is_write);
+        let mut parts = Box::new(Parts::new(parts.into_iter().map(part).collect(), merge));
+        parts.set_kinds(&kinds);
+        parts.is_wide = scope.slots().len() > 1;
+        let first = self.take_tickets(parts.tickets());
+        let first_ticket = ticket(self.worker, connection, first);
+        parts.set_tickets(first_ticket);
+        let at = (self.output.bytes.len(), self.output.inserts.len());
+        self.wait(at, first, Waits::Others(parts));
+        if let (Speaks::Resp(resp), Some(waiting)) = (&mut session.speaks, self.waiting.last_mut())
+        {
+            waiting.reply.is_silent = resp.replies != Replies::On;
+            if resp.replies == Replies::SkipNext {
+                resp.replies = Replies::On;
+            }
+        }
+        first_ticket
+    }
+
+    /// Answers a read of a key that another member has from what was lent; otherwise whether that is to be asked for.
+    fn borrow<C: Cells>(
+        &mut self,
+        idx: usize,
+        (read, session): (&Read, &mut Session),
+        is_write: bool,
+        with: With<'_, C>,
+    ) -> Result<bool, Lent> {
+        let may_borrow = match (&self.requests[idx].what, &session.speaks) {
+            (
+                What::Resp { command: Some(CommandId::Get), is_inline: false, .. },
+                Speaks::Resp(resp),
+            ) => resp.is_plain() && (!resp.is_cluster_view || resp.is_read_only),
+            (What::Http { plain: Some(plain), is_keep_alive, .. }, Speaks::Http(_)) => {
+                plain.method == Method::Get && *is_keep_alive
+            }
+            _ => false,
+        };
+        let Some(at) = self.requests[idx].key().filter(|_| may_borrow && !is_write) else {
+            return Ok(false);
+        };
+        let request = (
+            Spoken::of(session),
+            &self.input[self.requests[idx].start..self.start_after(idx, read)],
+        );
+        let often = with.view.map.balancing.tuning.spread_from;
+        self.borrowed.distrust(with.view.leases.distrusts());
+        match self.borrowed.look(at.hash, request, (with.now.instant, often)) {
+            Borrow::Answer(answer) => {
+                self.output.bytes.extend_from_slice(answer);
+                self.counts.add(Counter::Borrowed, 1);
+                session.held_since = None;
+                Err(Lent)
+            }
+            Borrow::Ask => Ok(true),
+            Borrow::No => Ok(false),
+        }
+    }
+}
+
+/// A read was answered from what was lent.
+struct Lent;
+
+/// How a client's requests are to be read, and answered.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Spoken {
+    pub(super) namespace: NamespaceId,
+    pub(super) language: Language,
+}
+
+impl Spoken {
+    pub(super) fn of(session: &Session) -> Self {
+        let (namespace, language) = match &session.speaks {
+            Speaks::Resp(resp) if resp.protocol == Protocol::Three => {
+                (resp.namespace, Language::Resp3)
+            }
+            Speaks::Resp(resp) => (resp.namespace, Language::Resp2),
+            Speaks::Http(_) => (NamespaceId::DEFAULT, Language::Http),
+        };
+        Self { namespace, language }
+    }
+
+    /// The frame that has another member execute a request, and lend the answer if it can; its ticket is given by
+    /// [`Parts::set_tickets`].
+    pub(super) fn frame(self, bytes: &[u8], wants_loan: bool) -> Vec<u8> {
+        let Self { namespace, language } = self;
+        let (ticket, map) = (ticket(0, 0, 0), MapIdx(0));
+        Frame::Ask(Ask { ticket, map, namespace, language, wants_loan, bytes }).to_bytes()
+    }
+}

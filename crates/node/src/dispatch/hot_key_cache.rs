@@ -1,0 +1,181 @@
+//! Reads of keys that other members have, and that clients ask for again and again: answered here from what was lent
+//! (docs/design/hot-keys.md).
+//!
+//! A request that comes often is sent on with the wish to keep its answer. While the loan lasts the same bytes get the same answer. Who asks for it
+//! anew does so before it ends, so that the others need not wait.
+
+use ringhold_cluster::replication::Ticket;
+use ringhold_cluster::testing::coverage::mark;
+use ringhold_types::time::{Duration, Instant};
+
+use super::forward::Spoken;
+
+/// So many requests are counted at a time; two that share a row push each other out.
+const ROWS: usize = 64;
+/// They are counted over this time.
+const PERIOD: Duration = Duration::from_millis(100);
+/// After so long without an answer a loan is asked for again.
+const PATIENCE: Duration = Duration::from_millis(10);
+/// The longest answer that is lent, in bytes.
+pub(super) const ANSWER_LEN_MAX: usize = 64 * 1024;
+
+/// Requests that are sent on often, with what was lent of their answers.
+#[derive(Debug, Default)]
+pub(super) struct Borrowed {
+    /// By the hash of the key; none before the first request.
+    rows: Vec<Row>,
+    /// How often this node's clock had gone wrong by then ([`Leases::distrusts`]).
+    ///
+    /// [`Leases::distrusts`]: ringhold_cluster::map::view::Leases::distrusts
+    distrusts: u64,
+}
+
+#[derive(Debug, Default)]
+struct Row {
+    spoken: Option<Spoken>,
+    request: Vec<u8>,
+    /// How often it came since then.
+    count: u32,
+    since: Instant,
+    /// Whether it came often enough in the time before.
+    is_hot: bool,
+    answer: Vec<u8>,
+    /// It is asked for anew from then on, and counts until then.
+    renewed_from: Instant,
+    until: Instant,
+    /// The loan that was asked for last, and when.
+    asked: Option<(Ticket, Instant)>,
+}
+
+/// What is to be done with a read that another member answers.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Borrow<'a> {
+    /// This is its answer.
+    Answer(&'a [u8]),
+    /// It is sent on, and its answer is to be lent.
+    Ask,
+    /// It is sent on.
+    No,
+}
+
+impl Borrowed {
+    /// Counts a request on a key with this hash. One that comes `often` times a second or more is hot; 0: none is.
+    pub(super) fn look(
+        &mut self,
+        hash: u64,
+        (spoken, request): (Spoken, &[u8]),
+        (now, often): (Instant, u32),
+    ) -> Borrow<'_> {
+        if often == 0 || request.len() > ANSWER_LEN_MAX {
+            return Borrow::No;
+        }
+        let is_same = |row: &Row| row.spoken == Some(spoken) && row.request == request;
+        let row = self.row(hash);
+        if now.since(row.since) >= PERIOD {
+            row.is_hot = row.is_hot_by(often) && now.since(row.since) < 2 * PERIOD;
+            (row.count, row.since) = (0, now);
+        }
+        if !is_same(row) {
+            if row.is_hot || row.count > 0 {
+                row.count = row.count.saturating_sub(1);
+                return Borrow::No;
+            }
+            *row = Row { spoken: Some(spoken), since: now, ..Row::default() };
+            row.request.extend_from_slice(request);
+        }
+        row.count += 1;
+        let is_asked = row.asked.is_some_and(|(_, at)| now.since(at) < PATIENCE);
+        if (row.is_hot || row.is_hot_by(often)) && now >= row.renewed_from && !is_asked {
+            return Borrow::Ask;
+        }
+        if now < row.until {
+            mark("loan.used");
+            return Borrow::Answer(&row.answer);
+        }
+        Borrow::No
+    }
+
+    /// Forgets all loans if the clock that they are counted by has gone wrong since.
+    pub(super) fn distrust(&mut self, distrusts: u64) {
+        if self.distrusts != distrusts {
+            (self.rows, self.distrusts) = (Vec::new(), distrusts);
+        }
+    }
+
+    fn row(&mut self, hash: u64) -> &mut Row {
+        if self.rows.is_empty() {
+            self.rows.resize_with(ROWS, Row::default);
+        }
+        &mut self.rows[usize::try_from(hash % ROWS as u64).unwrap_or(0)]
+    }
+
+    /// Notes that the answer with this ticket is to be lent; it was asked for at `now`.
+    pub(super) fn asked(&mut self, hash: u64, ticket: Ticket, now: Instant) {
+        self.row(hash).asked = Some((ticket, now));
+    }
+
+    /// An answer was lent for `length`, which counts from when it was asked for.
+    pub(super) fn lent(&mut self, ticket: Ticket, length: Duration, answer: &[u8]) {
+        let is_it = |row: &&mut Row| row.asked.is_some_and(|(asked, _)| asked == ticket);
+        let Some(row) = self.rows.iter_mut().find(is_it) else { return };
+        if let Some((_, at)) = row.asked.take()
+            && answer.len() <= ANSWER_LEN_MAX
+        {
+            row.answer.clear();
+            row.answer.extend_from_slice(answer);
+            (row.renewed_from, row.until) = (at.after(length / 2), at.after(length));
+        }
+    }
+}
+
+impl Row {
+    fn is_hot_by(&self, often: u32) -> bool {
+        u128::from(self.count) * 1000 >= u128::from(often) * PERIOD.as_millis()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringhold_types::id::NamespaceId;
+
+    use super::*;
+    use crate::forward_frame::Language;
+
+    const LOAN: Duration = Duration::from_millis(5);
+    const SPOKEN: Spoken = Spoken { namespace: NamespaceId(0), language: Language::Resp2 };
+
+    #[test]
+    fn what_is_asked_for_often_is_borrowed_for_a_moment() {
+        let mut borrowed = Borrowed::default();
+        let at = |micros| Instant(0).after(Duration::from_secs(1) + Duration::from_micros(micros));
+        let look = |borrowed: &mut Borrowed, micros, request: &str| {
+            let found = borrowed.look(7, (SPOKEN, request.as_bytes()), (at(micros), 100));
+            if let Borrow::Answer(answer) = found {
+                Err(answer.to_vec())
+            } else {
+                Ok(found == Borrow::Ask)
+            }
+        };
+        for micros in 0..9 {
+            assert_eq!(look(&mut borrowed, micros, "GET k"), Ok(false), "seldom until now");
+        }
+        assert_eq!(look(&mut borrowed, 9, "GET k"), Ok(true));
+        borrowed.asked(7, Ticket(3), at(9));
+        assert_eq!(look(&mut borrowed, 10, "GET k"), Ok(false), "it is asked for once");
+        borrowed.lent(Ticket(4), LOAN, b"another's");
+        borrowed.lent(Ticket(3), LOAN, b"v");
+        assert_eq!(look(&mut borrowed, 200, "GET k"), Err(b"v".to_vec()));
+        assert_eq!(look(&mut borrowed, 200, "GET other"), Ok(false), "the same bytes alone");
+        assert_eq!(look(&mut borrowed, 3000, "GET k"), Ok(true), "before it ends it is renewed");
+        borrowed.asked(7, Ticket(5), at(3000));
+        assert_eq!(look(&mut borrowed, 5008, "GET k"), Err(b"v".to_vec()));
+        assert_eq!(look(&mut borrowed, 5009, "GET k"), Ok(false), "it is over");
+        borrowed.lent(Ticket(5), LOAN, b"w");
+        assert_eq!(look(&mut borrowed, 5010, "GET k"), Err(b"w".to_vec()));
+        assert_eq!(
+            look(&mut borrowed, 1_000_000, "GET k"),
+            Ok(false),
+            "it was not asked for any more"
+        );
+    }
+}

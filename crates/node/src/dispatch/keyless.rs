@@ -1,0 +1,85 @@
+//! Requests on the slots of this member, whichever they are: what a command that names no key is to the turn.
+
+use ringhold_cluster::replication::Admission;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::table::CommandId;
+
+use super::route::{Gated, Gates, With};
+use super::{Read, Turn, What};
+use crate::session::Session;
+use crate::session::reply_queue::Fault;
+use crate::shard::access::{Access, Cells};
+use crate::shard::slot_walk::Tour;
+
+impl Turn {
+    /// Executes a command over the slots that this member is primary of.
+    pub(super) fn walk<C: Cells>(
+        &mut self,
+        idx: usize,
+        (read, session): (&Read, &mut Session),
+        is_write: bool,
+        with: With<'_, C>,
+    ) -> Result<(), Admission> {
+        let With { cells, node, now, view } = with;
+        if is_write {
+            (0..cells.count()).for_each(|idx| cells.write(idx).suspend_loans(now));
+        }
+        if matches!(self.requests[idx].what, What::Resp { command: Some(CommandId::Exec), .. }) {
+            return self.execute_at_once(idx, (read, session), is_write, with);
+        }
+        if is_write {
+            // Nothing is begun that is known not to end.
+            let mut tour = Tour::new(view, now, is_write);
+            Access::each(cells).read_each(|cell| tour.look_at(cell));
+            tour.refused.map_or(Ok(()), Err)?;
+        }
+        let from = (self.output.bytes.len(), self.output.inserts.len());
+        let mut access = Access::touring(cells, Tour::new(view, now, is_write));
+        self.execute_one(idx, session, &mut access, (node, now));
+        let Some(Tour { refused, gates, .. }) = access.end_tour() else { return Ok(()) };
+        // Who wants no reply is not told of less than all either.
+        let is_told = from != (self.output.bytes.len(), self.output.inserts.len());
+        let gates = match refused.filter(|_| is_told) {
+            None => gates,
+            Some(admission) => {
+                self.output.truncate(from.0, from.1);
+                if !is_write {
+                    return Err(admission);
+                }
+                self.refuse(idx, session, Fault::InDoubt, with);
+                Gates::new()
+            }
+        };
+        if is_write || !gates.is_empty() {
+            (0..cells.count()).for_each(|shard| self.dirty.insert(shard));
+        }
+        let gated = Gated { gates, is_write, again: None };
+        self.await_commits(read.connection, from, gated, &mut access);
+        Ok(())
+    }
+
+    /// Executes a transaction with such a command: all shards are held, so that others see all of it or nothing.
+    fn execute_at_once<C: Cells>(
+        &mut self,
+        idx: usize,
+        (read, session): (&Read, &mut Session),
+        is_write: bool,
+        with: With<'_, C>,
+    ) -> Result<(), Admission> {
+        let With { cells, node, now, view } = with;
+        let mut access = Access::holding(cells, (0..cells.count()).collect());
+        let mut tour = Tour::new(view, now, is_write);
+        access.read_each(|cell| tour.look_at(cell));
+        tour.refused.map_or(Ok(()), Err)?;
+        let from = (self.output.bytes.len(), self.output.inserts.len());
+        self.execute_one(idx, session, &mut access, (node, now));
+        let is_mine = |slot: &Slot| tour.has(*slot);
+        let gate =
+            |slot| access.read(slot, |cell| cell.gate(slot, None, &[])).map(|gate| (slot, gate));
+        let gates: Gates = Slot::all().filter(is_mine).filter_map(gate).collect();
+        (0..cells.count()).for_each(|shard| self.dirty.insert(shard));
+        let gated = Gated { gates, is_write, again: None };
+        self.await_commits(read.connection, from, gated, &mut access);
+        Ok(())
+    }
+}

@@ -1,0 +1,169 @@
+//! What the requests of a turn cost: see [`crate::load`].
+
+use std::ops::Range;
+
+use ringhold_cluster::map::view::View;
+use ringhold_types::time::Now;
+use ringhold_wire::http::decode::Decoder;
+
+use super::route::With;
+use super::{Read, Turn, What};
+use crate::args::Args;
+use crate::commands::http;
+use crate::load::{KEY_LEN_MAX, Keys, MEASURES, Measure};
+use crate::session::{Session, Speaks};
+use crate::shard::access::Cells;
+use crate::state::NodeState;
+use crate::stats::Counter;
+
+/// From how many reads a second of a key its clients had better ask any node for it, and until when. Each worker of each node is then asked often
+/// enough to have it lent; the key's own node is left with its part of them.
+fn spread_rates(view: &View, workers: usize) -> [f64; 2] {
+    let often = f64::from(view.map.balancing.tuning.spread_from) * workers as f64;
+    let count = view.map.members().count();
+    if often == 0.0 || count < 2 || !view.map.is_strict() {
+        return [f64::INFINITY; 2];
+    }
+    // Somewhat less, so that it does not end by chance.
+    [often * count as f64, often * 0.75]
+}
+
+/// Of a request with more keys the first ones are looked at.
+const KEYS_MAX: usize = 8;
+
+impl Turn {
+    /// Tells the node's account of its load what was measured and was not told yet. A worker calls it every 100 ms or so, also when no request
+    /// comes: its thread's time is then nobody's.
+    pub fn tell_load(&mut self, node: &NodeState, now: Now) {
+        if self.sampler.is_due(now.instant) {
+            self.sampler.tell(&node.load, now.instant);
+            if let Some(view) = node.newest.get() {
+                node.load.choose_spread(
+                    now.instant,
+                    node.hash_seed,
+                    spread_rates(&view, node.workers),
+                );
+            }
+        }
+    }
+
+    /// The end of the run that `requests` begin with and that may be executed together: one that is measured is alone.
+    #[inline]
+    pub(super) fn run_end(
+        &mut self,
+        requests: Range<usize>,
+        session: &Session,
+        node: &NodeState,
+    ) -> usize {
+        let left = self.sampler.left();
+        if left == 0 {
+            self.measure(requests.start, session, node);
+            return requests.start + 1;
+        }
+        requests.end.min(requests.start.saturating_add(left))
+    }
+
+    /// Notes that these were executed, which are a run or its beginning.
+    #[inline]
+    pub(super) fn executed<C: Cells>(
+        &mut self,
+        requests: Range<usize>,
+        read: &Read,
+        (node, now): (&NodeState, Now),
+        with: Option<With<'_, C>>,
+    ) {
+        if self.sampler.left() == 0 {
+            self.measured(requests.start, read, (node, now), with);
+        } else {
+            self.sampler.pass(requests.len());
+        }
+    }
+
+    /// The bytes of all answers so far.
+    fn out_len(&self) -> usize {
+        let inserted: usize = self.output.inserts.iter().map(|insert| insert.len).sum();
+        self.output.bytes.len() + inserted
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn measure(&mut self, idx: usize, session: &Session, node: &NodeState) {
+        let (scope, is_write) = self.scope_of(idx, session, node);
+        let mut begun = self.sampler.prepare(scope.slots(), is_write);
+        if !begun.slots.is_empty() {
+            begun.keys_len = self.keys_of(idx, session, node, &mut begun.keys);
+        }
+        begun.is_guests = session.guest.is_some();
+        begun.out_len = self.out_len();
+        begun.misses = self.counts.count(Counter::Misses);
+        begun.borrowed = self.counts.count(Counter::Borrowed);
+        begun.value_len = session.incoming.as_ref().map_or(0, |incoming| incoming.received_len());
+        self.sampler.begin(&node.load, begun);
+    }
+
+    /// Adds the first keys of a request to `keys`; how many it has.
+    fn keys_of(&self, idx: usize, session: &Session, node: &NodeState, keys: &mut Keys) -> usize {
+        let mut add = |namespace, key: &[u8]| {
+            if key.len() <= KEY_LEN_MAX {
+                keys.push((namespace, key), [0.0; MEASURES]);
+            }
+        };
+        match (&self.requests[idx].what, &session.speaks) {
+            (What::Resp { args, command: Some(id), is_inline, .. }, Speaks::Resp(resp)) => {
+                let input = if *is_inline { &self.inline } else { &self.input };
+                let args = Args { input, ranges: &self.ranges[args.clone()] };
+                let words = || id.command().key_words(args.len());
+                words().take(KEYS_MAX).for_each(|word| add(resp.namespace, args.get(word)));
+                words().count()
+            }
+            (What::Http { head, is_let_in: true, .. }, Speaks::Http(_)) => {
+                let request = Decoder::new().decode(&self.input[head.clone()]).ok().flatten();
+                if let Some(request) = request
+                    && let Some(namespace) = http::namespace_of(&request, node)
+                {
+                    add(namespace, &request.key);
+                }
+                1
+            }
+            _ => 0,
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn measured<C: Cells>(
+        &mut self,
+        idx: usize,
+        read: &Read,
+        (node, now): (&NodeState, Now),
+        with: Option<With<'_, C>>,
+    ) {
+        let Some((mut begun, cpu)) = self.sampler.end(&node.load) else { return };
+        let is_elsewhere = with.is_some_and(|With { view, .. }| {
+            begun.slots.iter().any(|&slot| view.map.slot(slot).primary != Some(view.me))
+        });
+        let kind = match begun.is_write {
+            _ if is_elsewhere => Measure::Elsewhere,
+            true => Measure::Writes,
+            false => Measure::Reads,
+        };
+        let len_in = self.start_after(idx, read) - self.requests[idx].start + begun.value_len;
+        let misses = self.counts.count(Counter::Misses) - begun.misses;
+        let mut amounts = [0; MEASURES];
+        for (measure, amount) in [
+            (kind, 1),
+            (Measure::Misses, misses),
+            (Measure::BytesIn, len_in as u64),
+            (Measure::BytesOut, self.out_len().saturating_sub(begun.out_len) as u64),
+            (Measure::CpuNanos, cpu),
+        ] {
+            amounts[measure as usize] = amount;
+        }
+        if is_elsewhere && self.counts.count(Counter::Borrowed) == begun.borrowed {
+            // Who has the keys counts them, and does not hear of what was answered here.
+            begun.keys.clear();
+        }
+        self.sampler.keep(begun, amounts);
+        self.tell_load(node, now);
+    }
+}

@@ -1,0 +1,125 @@
+//! Carries a [`Procedure`] from round to round.
+//!
+//! A round is the last row of its connection's backlog, with tickets and time limits of its own, and the procedure waits in it.
+//! The connection executes nothing else meanwhile. When the row is over, the next round or the reply takes its place.
+
+use ringhold_types::slot::Slot;
+use ringhold_types::time::Now;
+use ringhold_wire::resp::table::CommandId;
+
+use super::backpressure::charge;
+use super::forward::Spoken;
+use super::route::With;
+use super::{Turn, What};
+use crate::args::Args;
+use crate::buffer_budget::FREE_LEN_MAX;
+use crate::commands::{Failure, detach_watched};
+use crate::forward_frame::ticket;
+use crate::routing::multi_step::{Next, Placement, Procedure, Request};
+use crate::session::reply_queue::{Part, Parts, Resume, Route, Running, Waits};
+use crate::session::resp::Replies;
+use crate::session::waiting::SessionWords;
+use crate::session::{Session, Speaks};
+use crate::shard::access::{Access, Cells};
+use crate::state::NodeState;
+
+impl Turn {
+    /// Goes on with what a session [must go on](Session::must_go_on) with, instead of a turn: nothing else of it is executed, and no
+    /// reply leaves.
+    pub fn go_on<C: Cells>(
+        &mut self,
+        session: &mut Session,
+        cells: &C,
+        node: &NodeState,
+        now: Now,
+    ) {
+        let routes = cells.routes();
+        let Some(view) = routes.as_deref() else { return };
+        self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
+        self.advance(session, Resume::Last, With { cells, node, now, view });
+        session.plan_care(now);
+        charge(session, node);
+    }
+
+    /// Begins request `idx`, which touches `slots`, if it is a procedure; whether it is.
+    pub(super) fn begin_procedure<C: Cells>(
+        &mut self,
+        idx: usize,
+        (connection, session): (usize, &mut Session),
+        slots: &[Slot],
+        with: With<'_, C>,
+    ) -> bool {
+        let (What::Resp { args, command: Some(id), is_inline, .. }, Speaks::Resp(resp)) =
+            (&self.requests[idx].what, &mut session.speaks)
+        else {
+            return false;
+        };
+        if resp.is_cluster_view || !Procedure::is_needed(*id, slots, resp) {
+            return false;
+        }
+        let input = if *is_inline { &self.inline } else { &self.input };
+        let args = Args { input, ranges: &self.ranges[args.clone()] };
+        let primary_of = &|slot| with.view.map.slot(slot).primary;
+        let placement = Placement { seed: with.node.hash_seed, primary_of };
+        let is_crowded = resp.watched_len > FREE_LEN_MAX && with.node.held.is_full();
+        let begun = if *id == CommandId::Watch && is_crowded {
+            Err(Failure::TRY_AGAIN)
+        } else {
+            Procedure::begin((*id, args), resp, placement)
+        };
+        session.held_since = None;
+        let (procedure, next) = match begun {
+            Ok(begun) => begun,
+            Err(failure) => {
+                self.fail(idx, session, &failure, with);
+                return true;
+            }
+        };
+        if resp.queue.take().is_some() {
+            detach_watched(resp, &mut Access::each(with.cells), with.now);
+        }
+        let is_silent = resp.replies != Replies::On;
+        if resp.replies == Replies::SkipNext {
+            resp.replies = Replies::On;
+        }
+        self.follow(next, Box::new(Running { procedure, connection, is_silent }), session);
+        true
+    }
+
+    /// Goes on with the procedure whose round is over. It takes no lock: the turn may hold those of a block.
+    #[cold]
+    pub(super) fn end_round<C: Cells>(
+        &mut self,
+        round: Parts,
+        session: &mut Session,
+        with: With<'_, C>,
+    ) {
+        let words = SessionWords::of(session, with.node, with.view.is_led(with.now.instant));
+        let (Some((mut running, answers)), Speaks::Resp(resp)) =
+            (round.into_answers(&words), &mut session.speaks)
+        else {
+            unreachable!("a round belongs to a procedure of a RESP client")
+        };
+        let next = running.procedure.advance(answers, resp);
+        self.follow(next, running, session);
+    }
+
+    /// Does what a procedure wants.
+    fn follow(&mut self, next: Next, running: Box<Running>, session: &Session) {
+        let requests = match next {
+            Next::Round(requests) => requests,
+            Next::Reply(_) if running.is_silent => return,
+            Next::Reply(bytes) => return self.output.bytes.extend_from_slice(&bytes),
+        };
+        let part = |Request { slot, namespace, bytes, is_write }| {
+            let frame = Spoken { namespace, ..Spoken::of(session) }.frame(&bytes, false);
+            Part::new(frame, Route::Slot(slot), is_write)
+        };
+        let connection = running.connection;
+        let mut parts = Parts::of_round(requests.into_iter().map(part).collect(), running);
+        let first = self.take_tickets(parts.tickets());
+        parts.set_tickets(ticket(self.worker, connection, first));
+        let at = (self.output.bytes.len(), self.output.inserts.len());
+        self.wait(at, first, Waits::Others(Box::new(parts)));
+    }
+}

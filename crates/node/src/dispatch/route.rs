@@ -1,0 +1,605 @@
+//! Requests of a node that is one of a cluster: each is executed here, waits, or goes to who can execute it.
+//!
+//! What a request touches is known from its words ([`crate::routing::split`]). If this member is the primary of all its slots, it
+//! is executed while their shards are held, so that what was allowed is still allowed when it is done; its reply then
+//! waits for the commit of what it tells. Replies that wait are kept with their connection ([`crate::session::reply_queue`]), and the
+//! connection's further requests go on.
+
+use std::ops::Range;
+
+use ringhold_cluster::map::view::View;
+use ringhold_cluster::replication::Admission;
+use ringhold_store::entry::Lookup;
+use ringhold_types::entry::Deadlines;
+use ringhold_types::id::{MapIdx, NamespaceId, Seq};
+use ringhold_types::slot::Slot;
+use ringhold_types::time::{Duration, Instant, Now};
+use ringhold_wire::http::decode::{Decoder, Method};
+use ringhold_wire::resp::table::CommandId;
+
+use super::forward::Spoken;
+use super::hot_key_cache::ANSWER_LEN_MAX;
+use super::{Read, Turn, What};
+use crate::args::Args;
+use crate::commands::{forget_watched, http, is_internal};
+use crate::forward_frame::ticket;
+use crate::routing::split::{self, Scope};
+use crate::session::reply_queue::{self, Backlog, Fault, HOLD, Parts, Resume, Waits, Words as _};
+use crate::session::resp::Replies;
+use crate::session::waiting::SessionWords;
+use crate::session::{Guest, Loan, Session, Speaks};
+use crate::shard::access::{Access, Cells};
+use crate::shard::{Key, ShardCell};
+use crate::state::NodeState;
+
+/// Of an entry that ends sooner nothing is lent.
+const LENT_LIFE_MIN: Duration = Duration::from_secs(1);
+
+/// What became of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// It is answered, or its reply waits.
+    Done,
+    /// It waits, and so does what follows it on its connection.
+    Held,
+}
+
+/// A reply of the present connection that cannot leave with this turn.
+#[derive(Debug)]
+pub(super) struct Waiting {
+    /// Its bytes in the output, and its large values.
+    pub(super) bytes: Range<usize>,
+    pub(super) inserts: Range<usize>,
+    pub(super) reply: reply_queue::Waiting,
+}
+
+/// What a request is executed with.
+pub(super) struct With<'a, C: Cells> {
+    pub(super) cells: &'a C,
+    pub(super) node: &'a NodeState,
+    pub(super) now: Now,
+    pub(super) view: &'a View,
+}
+
+impl<C: Cells> Clone for With<'_, C> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<C: Cells> Copy for With<'_, C> {}
+
+/// What a request touches, and whether it may change that.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Touched<'a> {
+    pub(super) scope: &'a Scope,
+    pub(super) is_write: bool,
+}
+
+/// Commits that a reply waits for: operations of slots.
+pub(super) type Gates = Vec<(Slot, Seq)>;
+
+/// What a reply that waits for commits belongs to.
+pub(super) struct Gated {
+    pub(super) gates: Gates,
+    pub(super) is_write: bool,
+    /// The request of a read as it is sent to another member, and its slot.
+    pub(super) again: Option<(Vec<u8>, Slot)>,
+}
+
+impl Turn {
+    /// Executes request `idx` of a connection, or sees to it that it is executed.
+    pub(super) fn execute_routed<C: Cells>(
+        &mut self,
+        idx: usize,
+        (read, session): (&Read, &mut Session),
+        with: With<'_, C>,
+    ) -> Step {
+        if session.backlog.as_ref().is_some_and(|it| it.is_spread() || it.is_crowded()) {
+            return Step::Held;
+        }
+        let before = self.waiting.len();
+        let step = self.execute_in_order(idx, (read, session), with);
+        let is_head = self.is_head(idx);
+        let mut has_asked = false;
+        for waiting in &mut self.waiting[before..] {
+            waiting.reply.is_head = is_head;
+            has_asked |= matches!(waiting.reply.waits, Waits::Others(_));
+        }
+        if has_asked {
+            // What follows must see that it is behind.
+            self.keep(session, with.now.instant);
+        }
+        step
+    }
+
+    /// Executes a request unless another on its slots that came before it waits.
+    fn execute_in_order<C: Cells>(
+        &mut self,
+        idx: usize,
+        (read, session): (&Read, &mut Session),
+        with: With<'_, C>,
+    ) -> Step {
+        let (scope, is_write) = self.scope_of(idx, session, with.node);
+        let touched = Touched { scope: &scope, is_write };
+        if session.guest.is_none() {
+            return self.execute_touching(idx, (read, session), touched, with);
+        }
+        // Requests on a slot are executed in the order in which they came: one does not pass another that waits.
+        let mut waiting = self.held.iter().filter(|(slot, _)| scope.slots().contains(slot));
+        let step = if waiting.next().is_none_or(|(_, first)| *first == read.connection) {
+            self.execute_touching(idx, (read, session), touched, with)
+        } else {
+            self.hold(idx, session, Fault::NotServed, with)
+        };
+        if step != Step::Held {
+            self.held.retain(|held| held.1 != read.connection);
+            return step;
+        }
+        for &slot in scope.slots() {
+            if !self.held.contains(&(slot, read.connection)) {
+                self.held.push((slot, read.connection));
+            }
+        }
+        step
+    }
+
+    fn execute_touching<C: Cells>(
+        &mut self,
+        idx: usize,
+        (read, session): (&Read, &mut Session),
+        touched: Touched<'_>,
+        with: With<'_, C>,
+    ) -> Step {
+        let slots = touched.scope.slots();
+        let is_behind = session.backlog.as_ref().is_some_and(|it| it.is_ahead(slots));
+        let asked_by = session.guest.map_or(MapIdx(0), |guest| guest.map);
+        let is_elsewhere = is_behind || asked_by != MapIdx(0) && asked_by != with.view.map.idx;
+        let admission = match touched.scope {
+            Scope::Session => {
+                let access = &mut Access::each(with.cells);
+                self.execute_one(idx, session, access, (with.node, with.now));
+                return Step::Done;
+            }
+            _ if is_elsewhere => Err(Admission::Elsewhere(None)),
+            _ if session.guest.is_some() && !self.may_begin(idx, session, touched, with) => Ok(()),
+            Scope::Everywhere if session.guest.is_some() || session.is_cluster_view() => {
+                self.walk(idx, (read, session), touched.is_write, with)
+            }
+            Scope::Everywhere => Err(Admission::Elsewhere(None)),
+            Scope::Slot(_) | Scope::Slots(_) => {
+                self.execute_here(idx, (read, session), (slots, touched.is_write), with)
+            }
+        };
+        match admission {
+            Err(Admission::Elsewhere(_)) if session.incoming.is_some() => {
+                // The slot was given away while the value came in: nothing of it was done.
+                self.refuse(idx, session, Fault::NotServed, with)
+            }
+            Ok(()) => {
+                session.held_since = None;
+                Step::Done
+            }
+            // Who is said to have the slot may be gone as well.
+            Err(Admission::Elsewhere(_) | Admission::Held) if is_down(session, &with) => {
+                self.hold(idx, session, Fault::Down, with)
+            }
+            Err(Admission::Elsewhere(_)) => {
+                self.send_elsewhere(idx, (read, session), (touched, is_behind), with)
+            }
+            Err(Admission::Held) => self.hold(idx, session, Fault::NotServed, with),
+            Err(Admission::TooFewCopies) => self.hold(idx, session, Fault::TooFewCopies, with),
+        }
+    }
+
+    /// What a request touches, and whether it may change that.
+    pub(super) fn scope_of(
+        &self,
+        idx: usize,
+        session: &Session,
+        node: &NodeState,
+    ) -> (Scope, bool) {
+        if session.incoming.as_ref().is_some_and(|incoming| incoming.is_too_long()) {
+            return (Scope::Session, false);
+        }
+        match (&self.requests[idx].what, &session.speaks) {
+            (What::Resp { args, command: Some(id), is_inline, .. }, Speaks::Resp(resp)) => {
+                let input = if *is_inline { &self.inline } else { &self.input };
+                let args = Args { input, ranges: &self.ranges[args.clone()] };
+                if !resp.is_authenticated || !id.command().takes(args.len()) {
+                    return (Scope::Session, false);
+                }
+                match (&resp.queue, id) {
+                    (Some(queue), CommandId::Exec) if !queue.is_broken => {
+                        let watched = resp.watched.values().map(|watched| watched.at.slot);
+                        let is_write = queue.iter().any(|(id, _)| id.command().is_write());
+                        (split::scope_of_queue(queue, watched, node.hash_seed), is_write)
+                    }
+                    (Some(_), _) => (Scope::Session, false),
+                    // It is refused here: another member would take it for this member's.
+                    (None, id) if is_internal(*id, args) && !resp.record.is_of_node() => {
+                        (Scope::Session, false)
+                    }
+                    (None, id) => {
+                        (split::scope(*id, args, node.hash_seed), split::is_write(*id, args))
+                    }
+                }
+            }
+            // It is refused here: who has the key would take it for this member's word that it may be served.
+            (What::Http { is_let_in: false, .. }, _) => (Scope::Session, false),
+            (What::Http { key, plain, head, .. }, Speaks::Http(_)) => {
+                let head = &self.input[head.clone()];
+                let is_read = match plain {
+                    Some(plain) => matches!(plain.method, Method::Get | Method::Head),
+                    None => head.starts_with(b"GET ") || head.starts_with(b"HEAD "),
+                };
+                (Scope::Slot(key.slot), !is_read)
+            }
+            _ => (Scope::Session, false),
+        }
+    }
+
+    /// Executes a request on keys whose slots this member is primary of.
+    fn execute_here<C: Cells>(
+        &mut self,
+        idx: usize,
+        (read, session): (&Read, &mut Session),
+        (slots, is_write): (&[Slot], bool),
+        with: With<'_, C>,
+    ) -> Result<(), Admission> {
+        let With { cells, node, now, .. } = with;
+        let shards = slots.iter().map(|&slot| cells.shard_of(slot)).collect();
+        let namespace = self.namespace_of((idx, is_write), session, with);
+        let mut access = Access::holding(cells, shards);
+        for &slot in slots {
+            let admitted = access.read(slot, |cell| {
+                if is_write {
+                    cell.may_write(slot, now)?;
+                }
+                // Also for what may write: a deletion of a missing key, or a condition that does not hold, only reads, and no
+                // acknowledgement would tell that another member is the primary by now.
+                cell.may_read(slot, namespace, now)
+            });
+            if is_write && admitted == Err(Admission::Held) {
+                let is_new = session.held_since.is_none();
+                for &slot in slots {
+                    access.write(slot, |cell, _| cell.recall(slot, now, is_new));
+                }
+            }
+            admitted?;
+        }
+        let from = (self.output.bytes.len(), self.output.inserts.len());
+        // Executing may change it.
+        let spoken = Spoken::of(session);
+        let step = if let [slot] = slots { Some(*slot) } else { None };
+        if let Some(slot) = step {
+            access.write(slot, |cell, _| cell.begin_step(slot));
+        }
+        self.execute_one(idx, session, &mut access, (node, now));
+        if let Some(slot) = step {
+            access.write(slot, |cell, _| cell.end_step());
+            let is_short = self.output.inserts.len() == from.1
+                && self.output.bytes.len() - from.0 <= ANSWER_LEN_MAX;
+            if !is_write && namespace.is_none() && is_short {
+                self.lend(idx, session, &mut access, (slot, now));
+            }
+        }
+        let key = self.only_key(idx, session, node);
+        let gate = |&slot: &Slot| {
+            let gate = match namespace {
+                None => access.read(slot, |cell| cell.gate(slot, None, key.as_slice())),
+                Some(_) => access.write(slot, |cell, _| {
+                    let confirmed = cell.confirm(slot, namespace, now);
+                    confirmed.or_else(|| cell.gate(slot, namespace, key.as_slice()))
+                }),
+            };
+            gate.map(|gate| (slot, gate))
+        };
+        let gates: Gates = slots.iter().filter_map(gate).collect();
+        // A read appends too: that an entry has expired.
+        if is_write || !gates.is_empty() {
+            slots.iter().for_each(|&slot| self.dirty.insert(cells.shard_of(slot)));
+        }
+        // A reply that waits may be void by then, and its request has to be read again elsewhere.
+        let is_repeated = !is_write && !gates.is_empty();
+        let frame = if is_repeated { self.frame_of(idx, read, spoken) } else { None };
+        let gated = Gated { gates, is_write, again: frame.zip(step) };
+        self.await_commits(read.connection, from, gated, &mut access);
+        Ok(())
+    }
+
+    /// Lends what a member was just told of a key, if it wants that and the entry does not end soon.
+    fn lend<C: Cells>(
+        &self,
+        idx: usize,
+        session: &mut Session,
+        access: &mut Access<'_, C>,
+        (slot, now): (Slot, Now),
+    ) {
+        let wants = |guest: &&mut Guest| guest.loan == Loan::Wanted;
+        let Some(guest) = session.guest.as_mut().filter(wants) else { return };
+        let what = &self.requests[idx].what;
+        let key = if let What::Resp { args, key: Some(at), namespace, .. } = what {
+            let bytes = &self.input[self.ranges[args.start + 1].clone()];
+            Key { namespace: *namespace, bytes, at: *at }
+        } else if let What::Http { head, key, plain: Some(plain), .. } = what {
+            let bytes = &self.input[head.clone()][plain.key.clone()];
+            Key { namespace: plain.namespace, bytes, at: *key }
+        } else {
+            return;
+        };
+        let stays = access.read(slot, |cell| {
+            let Lookup::Hit(entry) = cell.peek(key, now) else { return false };
+            let (Deadlines { hard, soft }, clock) = (entry.deadlines(), cell.clock(slot, now));
+            [hard, soft].into_iter().flatten().all(|end| end.remaining(clock) >= LENT_LIFE_MIN)
+        });
+        if stays && let Some(length) = access.write(slot, |cell, _| cell.lend(slot, now)) {
+            guest.loan = Loan::Given(u32::try_from(length.as_micros()).unwrap_or(0));
+        }
+    }
+
+    /// The namespace that all keys of a request are in, if there are any that are not strict.
+    fn namespace_of<C: Cells>(
+        &self,
+        (idx, is_write): (usize, bool),
+        session: &Session,
+        with: With<'_, C>,
+    ) -> Option<NamespaceId> {
+        if with.view.map.is_strict() {
+            return None;
+        }
+        match (&self.requests[idx].what, &session.speaks) {
+            // These may touch several databases.
+            (What::Resp { command: Some(CommandId::Exec | CommandId::Copy), .. }, _) => None,
+            // The next round relies on this one, which must be committed in a relaxed namespace too.
+            (What::Resp { command: Some(CommandId::Cluster), .. }, _) if is_write => None,
+            (What::Resp { .. }, Speaks::Resp(resp)) => Some(resp.namespace),
+            (What::Http { plain: Some(plain), .. }, _) => Some(plain.namespace),
+            (What::Http { head, .. }, _) => {
+                let request = Decoder::new().decode(&self.input[head.clone()]).ok()??;
+                http::namespace_of(&request, with.node)
+            }
+            _ => None,
+        }
+    }
+
+    /// The key of a request, if it has one only.
+    fn only_key<'a>(&'a self, idx: usize, session: &Session, node: &NodeState) -> Option<Key<'a>> {
+        match (&self.requests[idx].what, &session.speaks) {
+            (What::Resp { args, command: Some(id), is_inline: false, .. }, Speaks::Resp(resp))
+                if id.command().key_words(args.len()).eq([1]) =>
+            {
+                let bytes = self.input.get(self.ranges.get(args.start + 1)?.clone())?;
+                Some(Key { namespace: resp.namespace, bytes, at: node.hash_seed.key(bytes) })
+            }
+            (What::Http { key, .. }, Speaks::Http(_)) => {
+                Some(Key { namespace: NamespaceId::DEFAULT, bytes: &[], at: *key })
+            }
+            _ => None,
+        }
+    }
+
+    /// Has the reply since `from` wait until operations are committed, if there are any.
+    pub(super) fn await_commits<C: Cells>(
+        &mut self,
+        connection: usize,
+        from: (usize, usize),
+        Gated { gates, is_write, again }: Gated,
+        access: &mut Access<'_, C>,
+    ) {
+        let left = u32::try_from(gates.len()).unwrap_or(u32::MAX);
+        if left == 0 {
+            return;
+        }
+        let first = self.take_tickets(left);
+        for (number, (slot, gate)) in (0u32..).zip(gates) {
+            let ticket = ticket(self.worker, connection, first.wrapping_add(number));
+            access.write(slot, |cell, _| cell.wait(slot, gate, ticket, is_write));
+        }
+        let first_ticket = ticket(self.worker, connection, first);
+        let again = again.map(|(frame, slot)| Box::new(Parts::of_read(frame, first_ticket, slot)));
+        self.wait(from, first, Waits::Commits { left, is_write, again });
+    }
+
+    /// Notes that the reply since `from` waits.
+    pub(super) fn wait(&mut self, from: (usize, usize), first: u32, waits: Waits) {
+        // It was executed and nothing was written: the client wants no reply, nor to be told of a fault.
+        let is_silent = matches!(waits, Waits::Commits { .. })
+            && from == (self.output.bytes.len(), self.output.inserts.len());
+        self.waiting.push(Waiting {
+            bytes: from.0..self.output.bytes.len(),
+            inserts: from.1..self.output.inserts.len(),
+            reply: reply_queue::Waiting { first, waits, is_silent, is_head: false },
+        });
+    }
+
+    /// Notes that the reply of a plain write since `from` waits, with those of the writes before it if it can.
+    fn wait_for_write(&mut self, from: (usize, usize), first: u32) {
+        let (end, inserts) = (self.output.bytes.len(), self.output.inserts.len());
+        if end == from.0 {
+            // The client wants none.
+            return self.wait(from, first, Waits::Commits { left: 1, is_write: true, again: None });
+        }
+        if let Some(Waiting { bytes, inserts: own, reply }) = self.waiting.last_mut()
+            && bytes.end == from.0
+            && own.end == from.1
+            && reply.first.wrapping_add(reply.waits.tickets()) == first
+            && reply.join(bytes.len(), end - from.0)
+        {
+            bytes.end = end;
+            return;
+        }
+        let reply = reply_queue::Waiting::of_write(first);
+        self.waiting.push(Waiting { bytes: from.0..end, inserts: from.1..inserts, reply });
+    }
+
+    /// The first of so many tickets that nobody has.
+    pub(super) fn take_tickets(&mut self, count: u32) -> u32 {
+        let first = self.ticket_next;
+        self.ticket_next = first.wrapping_add(count);
+        first
+    }
+
+    /// Notes that a plain write was done in a shard, and has its reply since `from` wait for the commit.
+    pub(super) fn written(
+        &mut self,
+        connection: usize,
+        (from, slot, gate): ((usize, usize), Slot, Option<Seq>),
+        cell: &mut ShardCell,
+        shard: usize,
+    ) {
+        self.dirty.insert(shard);
+        if let Some(gate) = gate {
+            let first = self.take_tickets(1);
+            cell.wait(slot, gate, ticket(self.worker, connection, first), true);
+            self.wait_for_write(from, first);
+        }
+    }
+
+    /// Has a request wait until it can be executed; one that has waited for too long is told why.
+    fn hold<C: Cells>(
+        &mut self,
+        idx: usize,
+        session: &mut Session,
+        why: Fault,
+        with: With<'_, C>,
+    ) -> Step {
+        let since = *session.held_since.get_or_insert(with.now.instant);
+        if with.now.instant.since(since) < HOLD {
+            return Step::Held;
+        }
+        self.refuse(idx, session, why, with)
+    }
+
+    /// Tells a client why its request was not executed, or what may have become of it.
+    pub(super) fn refuse<C: Cells>(
+        &mut self,
+        idx: usize,
+        session: &mut Session,
+        why: Fault,
+        with: With<'_, C>,
+    ) -> Step {
+        session.held_since = None;
+        // A large value that came for it goes with it: the next request must not find it.
+        session.incoming = None;
+        let from = (self.output.bytes.len(), self.output.inserts.len());
+        let is_led = with.view.is_led(with.now.instant);
+        let words = SessionWords::of(session, with.node, is_led);
+        words.fault(why, self.is_head(idx), &mut self.output);
+        self.end_refused(idx, session, from, with);
+        session.fate = self.fate_after(idx);
+        Step::Done
+    }
+
+    /// Ends a request that was answered with an error since `from` instead of being executed, as executing it would have.
+    pub(super) fn end_refused<C: Cells>(
+        &mut self,
+        idx: usize,
+        session: &mut Session,
+        from: (usize, usize),
+        with: With<'_, C>,
+    ) {
+        let Speaks::Resp(resp) = &mut session.speaks else { return };
+        resp.queue = None;
+        if matches!(self.requests[idx].what, What::Resp { command: Some(CommandId::Exec), .. }) {
+            forget_watched(resp, &mut Access::each(with.cells));
+        }
+        if resp.replies != Replies::On {
+            self.output.truncate(from.0, from.1);
+        }
+        if resp.replies == Replies::SkipNext {
+            resp.replies = Replies::On;
+        }
+    }
+
+    /// Whether a request wants a head without a body.
+    fn is_head(&self, idx: usize) -> bool {
+        match &self.requests[idx].what {
+            What::Http { plain: Some(plain), .. } => plain.method == Method::Head,
+            What::Http { head, .. } => self.input[head.clone()].starts_with(b"HEAD "),
+            What::Resp { .. }
+            | What::RespBroken(_)
+            | What::HttpRefused(_)
+            | What::HandOver
+            | What::HttpContinue => false,
+        }
+    }
+
+    /// Moves what the connection's turn has written, and was not handed out, into its backlog.
+    fn keep(&mut self, session: &mut Session, now: Instant) {
+        let backlog = session.backlog.get_or_insert_default();
+        let from = self.handed_out;
+        let (bytes, inserts, mut at) = (&self.output.bytes, &self.output.inserts, from);
+        backlog.reserve(self.waiting.len(), bytes.len() - from.0);
+        for Waiting { bytes: own, inserts: large, reply } in self.waiting.drain(..) {
+            backlog.push_ready(&bytes[at.0..own.start], &inserts[at.1..large.start], at.0, now);
+            at = (own.end, large.end);
+            backlog.push(reply, &bytes[own.clone()], &inserts[large], own.start, now);
+        }
+        backlog.push_ready(&bytes[at.0..], &inserts[at.1..], at.0, now);
+        self.output.truncate(from.0, from.1);
+    }
+
+    /// Keeps back what the connection's turn has written, as far as it cannot leave, and hands out what now can.
+    pub(super) fn keep_back<C: Cells>(&mut self, session: &mut Session, with: With<'_, C>) {
+        if !self.waiting.is_empty() || session.backlog.is_some() {
+            self.keep(session, with.now.instant);
+        }
+        self.advance(session, Resume::Next, with);
+        if let Some(mut backlog) = session.backlog.take() {
+            let is_led = with.view.is_led(with.now.instant);
+            let before = backlog.answers_len();
+            backlog.leave(&SessionWords::of(session, with.node, is_led), &mut self.output);
+            // It may have gone first for an answer.
+            session.is_served |= backlog.answers_len() < before || backlog.is_empty();
+            session.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
+        }
+        self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
+    }
+
+    /// Sends what the connection has for other members, and goes on from a round that is over.
+    pub(super) fn advance<C: Cells>(
+        &mut self,
+        session: &mut Session,
+        whose: Resume,
+        with: With<'_, C>,
+    ) {
+        while let Some(mut backlog) = session.backlog.take() {
+            backlog.resume(whose, with.now.instant, || session.has_room_for_next(&with.node.held));
+            let backlog = session.backlog.insert(backlog);
+            backlog.look(with.now.instant, with.view, |to, frame| {
+                if to == with.view.me {
+                    with.cells.request_here(to, frame);
+                } else {
+                    with.cells.send_request(to, frame);
+                }
+            });
+            let Some(round) = backlog.take_round() else { return };
+            self.end_round(*round, session, with);
+            self.keep(session, with.now.instant);
+        }
+    }
+
+    /// Has what the turn's shards want told taken.
+    pub(super) fn settle<C: Cells>(&mut self, cells: &C, now: Now) {
+        for shard in std::mem::take(&mut self.dirty).iter() {
+            cells.settle(&mut cells.write(shard), now);
+        }
+    }
+}
+
+/// Whether a client that looks for the nodes of its keys by itself is to be told that the cluster cannot say which they are.
+fn is_down<C: Cells>(session: &Session, with: &With<'_, C>) -> bool {
+    session.is_cluster_view() && !with.view.has_meta_lease(with.now.instant)
+}
+
+/// Whether a plain write on `slot` may be executed at once on a shard with copies.
+pub(super) fn is_admitted(
+    cell: &ShardCell,
+    slot: Slot,
+    now: Now,
+    backlog: Option<&Backlog>,
+) -> bool {
+    let may_pass = !backlog.is_some_and(Backlog::is_behind);
+    may_pass && cell.may_write(slot, now).is_ok()
+}

@@ -1,0 +1,332 @@
+//! Properties of what reads nodes' bytes, for the fuzzer and for the tests of fixed seeds: whatever they are, nothing
+//! panics, and what is read means the same when it is written again.
+
+use std::collections::BTreeSet;
+
+use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_cluster::control_message::Control;
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::{ClusterId, FOUNDER, Founding, Map, Settings};
+use ringhold_cluster::meta::membership::RaftId;
+use ringhold_cluster::replication::message::{Body, Message};
+use ringhold_store::entry::{Change, ChangeValue};
+use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
+use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_types::time::Instant;
+
+use crate::forward_frame::{self, Frame};
+use crate::membership::controller::To;
+use crate::membership::peers::{Frames, PeerOut, Peers};
+use crate::shard::content_types::{ContentTypes, OwnContentType};
+use crate::shard::effect::{self, Effect, Writer};
+use crate::shard::invalidation::News;
+
+/// Reads a frame of [`crate::forward_frame`]; whether it is one.
+///
+/// # Panics
+///
+/// When a property does not hold.
+#[must_use]
+pub fn forwarded(bytes: &[u8]) -> bool {
+    let worker = forward_frame::worker_for(Member::default(), bytes, 4);
+    assert!(worker.is_none_or(|worker| worker <= 4), "a frame is for a worker that there is");
+    let Ok(frame) = Frame::from_bytes(bytes) else { return false };
+    assert_eq!(Frame::from_bytes(&frame.to_bytes()), Ok(frame));
+    assert_eq!(forward_frame::ticket_of(bytes).is_some(), matches!(frame, Frame::Ask(_)));
+    true
+}
+
+/// Reads what a node says of changes, as its clients do; whether it says something.
+///
+/// # Panics
+///
+/// When a property does not hold.
+#[must_use]
+pub fn changes(bytes: &[u8]) -> bool {
+    let Ok(news) = News::from_bytes(bytes) else { return false };
+    assert!(news.changed.len() <= bytes.len(), "nothing is read that was not sent");
+    assert_eq!(News::from_bytes(&news.to_bytes()), Ok(news));
+    true
+}
+
+/// Reads an operation; whether it is one.
+///
+/// # Panics
+///
+/// When a property does not hold.
+#[must_use]
+pub fn effects(bytes: &[u8]) -> bool {
+    let Ok((clock, effects)) = effect::read(bytes) else { return false };
+    let types = ContentTypes::default();
+    let mut writer = Writer::new(clock);
+    for effect in &effects {
+        let own_type: OwnContentType;
+        match *effect {
+            Effect::Reserve { namespace, entries } => writer.reserve(namespace, entries),
+            Effect::Put {
+                namespace,
+                key,
+                version,
+                kind,
+                client_flags,
+                deadlines,
+                content_type,
+                value,
+            } => {
+                own_type = types.keep_text(content_type);
+                let (value, content_type) = (ChangeValue::Bytes(value), own_type.borrow());
+                let put = Change::Put { key, value, kind, deadlines, client_flags, content_type };
+                writer.change(namespace, &put, version, &types);
+            }
+            Effect::Touch { namespace, key, deadlines } => {
+                let touch = Change::Touch { key, deadlines };
+                writer.change(namespace, &touch, Default::default(), &types);
+            }
+            Effect::Delete { namespace, key } => {
+                writer.change(namespace, &Change::Delete { key }, Default::default(), &types);
+            }
+            Effect::Remove { namespace, key } => {
+                writer.change(namespace, &Change::Expire { key }, Default::default(), &types);
+            }
+            Effect::Lease { namespace, hash, grant } => writer.lease(namespace, hash, grant),
+            Effect::Clear { namespace } => {
+                writer.change(namespace, &Change::Clear, Default::default(), &types);
+            }
+        }
+    }
+    let written = writer.finish();
+    let again = effect::read(&written).expect("what was written is an operation");
+    assert_eq!((again.0, &again.1[..]), (clock, &effects[..]));
+    true
+}
+
+/// Has somebody dial this node and send `bytes` as the first frame; whether it is taken for a greeting.
+///
+/// # Panics
+///
+/// When a property does not hold.
+#[must_use]
+pub fn greeting(bytes: &[u8]) -> bool {
+    let (map, other) = cluster();
+    let mut peers = of(FOUNDER, 1, &map);
+    let is_taken = hears(&mut peers, bytes);
+    if is_taken {
+        // Who it is was said once: what follows is not read as a greeting.
+        let _is_taken = hears(&mut peers, &greeting_of(other, 0, &map));
+    }
+    is_taken
+}
+
+/// Has another member dial this one and send frames: the first byte says what for, and each frame follows two bytes with
+/// its length. How many are taken.
+///
+/// # Panics
+///
+/// When a property does not hold.
+#[must_use]
+pub fn frames(bytes: &[u8]) -> usize {
+    let (map, other) = cluster();
+    let mut peers = of(FOUNDER, 1, &map);
+    let Some((&lane, mut rest)) = bytes.split_first() else { return 0 };
+    assert!(hears(&mut peers, &greeting_of(other, lane, &map)), "another member is let in");
+    let mut taken = 0;
+    while let Some((len, after)) = rest.split_first_chunk() {
+        let len = usize::from(u16::from_le_bytes(*len)).min(after.len());
+        let (frame, next) = after.split_at(len);
+        if !hears(&mut peers, frame) {
+            break;
+        }
+        (taken, rest) = (taken + 1, next);
+    }
+    taken
+}
+
+/// The connection on which somebody dials.
+const CONNECTION: u64 = 1;
+/// Who may be heard through others.
+const APART: Member = Member { node: NodeId(9), incarnation: Incarnation(1) };
+
+/// Takes a frame; false: it ends the connection.
+fn hears(peers: &mut Peers, frame: &[u8]) -> bool {
+    let mut out = Vec::new();
+    peers.received(Instant(1), CONNECTION, frame, &mut out);
+    let mut is_open = true;
+    for output in out {
+        match output {
+            PeerOut::Control { control, .. } => {
+                assert_eq!(Control::from_bytes(&control.to_bytes()), Ok(control));
+            }
+            PeerOut::Data { messages, .. } => {
+                for message in messages {
+                    assert_eq!(Message::from_bytes(&message.to_bytes()), Ok(message));
+                }
+            }
+            PeerOut::Request { frame: request, .. } | PeerOut::PassOn { frame: request, .. } => {
+                assert!(frame.ends_with(&request), "it is passed on as it came");
+            }
+            PeerOut::Close { connection } => {
+                assert_eq!(connection, CONNECTION);
+                is_open = false;
+            }
+            PeerOut::Send { connection, .. }
+            | PeerOut::SlotsOpen { connection, .. }
+            | PeerOut::RequestsOpen { connection, .. }
+            | PeerOut::Called { connection, .. }
+            | PeerOut::OtherVersion { connection, .. } => {
+                assert_eq!(connection, CONNECTION);
+            }
+            PeerOut::Lost { to } | PeerOut::Reopened { member: to } => {
+                assert_eq!(to, APART, "it is told everything through another member");
+            }
+            PeerOut::Connect { .. }
+            | PeerOut::Unsent { .. }
+            | PeerOut::ChannelOpen { .. }
+            | PeerOut::Refused { .. }
+            | PeerOut::SentAway { .. }
+            | PeerOut::Followed { .. }
+            | PeerOut::Dialled { .. } => panic!("nobody was dialled"),
+        }
+    }
+    is_open
+}
+
+/// A cluster of two nodes, and the second of them.
+fn cluster() -> (Map, Member) {
+    let name = |text| NodeName::new(text).expect("a name");
+    let settings = Settings::STANDARD;
+    let founding = Founding { cluster: ClusterId(7), hash_seed: 1, settings, slots: SLOTS };
+    let mut map = Map::founded(founding, name("a"), Announcement::of(1, 1, "a:1"));
+    let announced = Box::new(Announcement::of(2, 2, "b:1"));
+    let register = Command::Register { name: name("b"), after: Incarnation(0), announced };
+    map.apply(MapIdx(2), 1, &[register]);
+    let other = map.members().last().expect("it is registered");
+    (map, other)
+}
+
+/// The connections of a member, with one that somebody has dialled.
+fn of(member: Member, number: u8, map: &Map) -> Peers {
+    let identity = (u128::from(number), RaftId(u64::from(number)));
+    let mut peers = Peers::new(identity, Vec::new(), 1 << 32);
+    peers.set_map(Some(member), map, &mut Vec::new());
+    peers.set_contacts(Instant(1), (&BTreeSet::from([APART]), map), &mut Vec::new());
+    peers.accepted(CONNECTION);
+    peers
+}
+
+/// The first frame that `other` sends to the founder, for a purpose that `lane` chooses.
+fn greeting_of(other: Member, lane: u8, map: &Map) -> Vec<u8> {
+    let (mut peers, mut out, now) = (of(other, 2, map), Vec::new(), Instant(1));
+    match lane % 5 {
+        0 => {
+            let what = (To::Member(FOUNDER), &Control::WhoLeads);
+            peers.send_control(now, what, map, &mut out);
+        }
+        1 => {
+            let message = Message { slot: Slot::MIN, body: Body::GaveUp { sid: 1 } };
+            let mut messages = Frames::default();
+            messages.push(FOUNDER, &message);
+            peers.send_data(now, messages, map, &mut out);
+        }
+        2 => peers.send_request(now, (FOUNDER, Vec::new()), map, &mut out),
+        3 => peers.pass_on(now, (FOUNDER, Vec::new()), map, &mut out),
+        _ => {
+            let what = (To::Voter(RaftId(1)), &Control::WhoLeads);
+            peers.send_control(now, what, map, &mut out);
+        }
+    }
+    let Some(PeerOut::Connect { connection, .. }) = out.pop() else { panic!("it dials") };
+    peers.opened(now, connection, &mut out);
+    let Some(PeerOut::Send { frame, .. }) = out.into_iter().next() else {
+        panic!("it says who it is")
+    };
+    frame
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use ringhold_types::id::NamespaceId;
+    use ringhold_types::prng::Prng;
+    use ringhold_types::time::UnixTime;
+
+    use super::*;
+    use crate::forward_frame::{Ask, Language, Outcome, ticket};
+
+    /// Has `read` read `seed` and what becomes of it when bytes are changed, cut off and added.
+    fn each_way(seed: &[u8], read: impl Fn(&[u8])) {
+        read(seed);
+        let mut prng = Prng::new(3);
+        let mut any = |below: usize| usize::try_from(prng.below(below as u64 + 1)).expect("few");
+        for _ in 0..500 {
+            let mut bytes = seed.to_vec();
+            for _ in 0..=any(3) {
+                let at = any(bytes.len());
+                match any(2) {
+                    0 => bytes.truncate(at),
+                    1 => bytes.insert(at, any(255).to_le_bytes()[0]),
+                    _ => bytes.iter_mut().skip(at).take(1).for_each(|byte| *byte ^= 1 << any(7)),
+                }
+            }
+            read(&bytes);
+        }
+    }
+
+    #[test]
+    fn bytes_of_other_nodes_are_read_or_refused() {
+        let ask = Ask {
+            wants_loan: false,
+            ticket: ticket(1, 2, 3),
+            map: MapIdx(4),
+            namespace: NamespaceId(0),
+            language: Language::Http,
+            bytes: b"GET /v1/keys/k HTTP/1.1\r\n\r\n",
+        };
+        let outcome = Outcome::Elsewhere(MapIdx(9));
+        let answer = Frame::Answer { ticket: ask.ticket, map: MapIdx(0), outcome };
+        for frame in [Frame::Ask(ask), answer] {
+            assert!(forwarded(&frame.to_bytes()));
+            each_way(&frame.to_bytes(), |bytes| {
+                let _is_one = forwarded(bytes);
+            });
+        }
+        let news = News {
+            served: (100..900).filter_map(Slot::new).collect(),
+            changed: vec![(Slot::MIN, 3), (Slot::of_key(b"k"), u8::MAX)],
+            ..News::default()
+        };
+        assert!(changes(&news.to_bytes()));
+        each_way(&news.to_bytes(), |bytes| {
+            let _is_one = changes(bytes);
+        });
+        let mut writer = Writer::new(UnixTime(1_800_000_000_000));
+        let types = ContentTypes::default();
+        let delete = Change::Delete { key: b"key" };
+        writer.change(NamespaceId(1), &delete, Default::default(), &types);
+        writer.change(NamespaceId(2), &Change::Clear, Default::default(), &types);
+        let operation = writer.finish();
+        assert!(effects(&operation));
+        let (map, other) = cluster();
+        assert!(greeting(&greeting_of(other, 0, &map)));
+        let mut taken = 0;
+        let mut check = |seed: &[u8], read: &dyn Fn(&[u8]) -> usize| {
+            each_way(seed, |bytes| assert!(read(bytes) <= bytes.len()));
+            taken += read(seed);
+        };
+        check(&operation, &|bytes| usize::from(effects(bytes)));
+        check(&greeting_of(other, 1, &map), &|bytes| usize::from(greeting(bytes)));
+        let framed = |lane: u8, frame: Vec<u8>| {
+            let len = u16::try_from(frame.len()).expect("a short one").to_le_bytes();
+            [&[lane], &len[..], &frame].concat()
+        };
+        check(&framed(0, Control::MapWhole { map: Arc::new(map) }.to_bytes()), &frames);
+        let message = Message { slot: Slot::MIN, body: Body::GaveUp { sid: 1 } };
+        check(&framed(1, message.to_bytes()), &frames);
+        check(&framed(2, Frame::Ask(ask).to_bytes()), &frames);
+        // From whom, to whom, for which lane, how that one is heard; what has arrived, the number, the one before.
+        let head = [&APART.to_bytes()[..], &FOUNDER.to_bytes(), &[4, 2, 0, 1, 0]].concat();
+        check(&framed(3, [head, Frame::Ask(ask).to_bytes()].concat()), &frames);
+        assert_eq!(taken, 6, "all that is right is taken");
+    }
+}

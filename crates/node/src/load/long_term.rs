@@ -1,0 +1,372 @@
+//! What slots cost in the long run, for who decides where they go.
+//!
+//! Over five minutes a slot with few requests is told much better than over ten seconds, and what has changed a moment ago is not
+//! told at all. So of each slot the long rate counts unless the short one differs by more than chance, and that one unless the last seconds do: a rate that fades is half
+//! of what was before when clients have asked for other keys for seven seconds, and who balances by that moves the wrong slots. What has changed at many slots by too little
+//! to be seen at any of them is shared out among them.
+
+use std::sync::PoisonError;
+
+use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_types::slot::Slot;
+use ringhold_types::time::{Duration, Instant};
+
+use super::{Amounts, Load, MEASURES, Measure, Row, WINDOWS, add, left, seen};
+
+/// Rates that differ by so many standard deviations do not do so by chance.
+const DEVIATIONS: f64 = 4.0;
+/// Clients go on to ask for a slot that has gone until they know. What that costs is over when anything is decided by it, so it does not count for so long.
+const NEWS_TAKE: Duration = Duration::from_secs(5);
+/// Of so many requests that were measured, the number deviates by a quarter: what a slot with fewer costs is told by the others too. So it is where most have more, unless it
+/// stands out by more standard deviations than any of thousands does by chance.
+const KNOWN_FROM: f64 = 16.0;
+const STANDS_OUT: f64 = 6.0;
+/// Time is parted in pieces of this length. The last seconds are the piece that is not over and the one before.
+const PIECE_NANOS: u64 = 2_500_000_000;
+
+/// The short rates of a slot at the start of a piece of time in which it was asked for.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Mark {
+    at: Instant,
+    rates: Amounts,
+}
+
+/// A slot whose load is as it was for long.
+#[derive(Clone, Copy, Debug)]
+struct Steady {
+    slot: Slot,
+    /// Per second.
+    amounts: Amounts,
+    /// So many of its requests, measured in so many seconds, would tell as much as what is known: that fades with time.
+    measured: f64,
+    seconds: f64,
+}
+
+/// The load of a node, parted by who answers for it.
+#[derive(Clone, Debug)]
+pub struct Settled {
+    /// Per second, of what moves with no slot: requests without a key, and those for other nodes.
+    pub rest: Amounts,
+    /// The part of it that is for other nodes.
+    pub elsewhere: Amounts,
+    /// Per second, of each slot of this node that was asked for, in ascending order.
+    pub slots: Vec<(Slot, Amounts)>,
+}
+
+impl Load {
+    /// What the slots of this node cost, which are `ours`. A slot that it was not asked about before as its own is measured anew from now on. `pause` is called again and again.
+    #[must_use]
+    pub fn settled(&self, now: Instant, ours: &SlotSet, mut pause: impl FnMut()) -> Settled {
+        self.note_ours(now, ours);
+        let (mut rest, mut elsewhere) = ([0.0; MEASURES], [0.0; MEASURES]);
+        // What slots whose long rates are told have of late, together.
+        let mut short_sum = rest;
+        let (mut told, mut steady) = (Vec::new(), Vec::new());
+        let look = |slot: Option<Slot>, mut row: Row| {
+            // It may have been added to since this began.
+            let now = now.max(row.at);
+            row.fade(now);
+            let [mut short, long] = row.rates_at(now, self.began);
+            let (latest, mut past) = row.latest(now, self.began);
+            if row.differ([&latest, &short], past) {
+                short = latest;
+            } else {
+                // A rate that fades has seen twice its window.
+                past = 2 * WINDOWS[0];
+            }
+            let has_changed = row.differ([&short, &long], past);
+            match slot.filter(|&slot| ours.contains(slot)) {
+                None => {
+                    add(&mut rest, &short);
+                    if slot.is_some() {
+                        add(&mut elsewhere, &short);
+                    }
+                }
+                Some(slot) if has_changed => told.push((slot, short)),
+                Some(slot) => {
+                    add(&mut short_sum, &latest);
+                    steady.push(row.steady(slot, long, (now, self.began)));
+                }
+            }
+        };
+        self.each_row(look, &mut pause);
+        share_doubt(&mut steady);
+        pause();
+        let mut long_sum = [0.0; MEASURES];
+        steady.iter().for_each(|row| add(&mut long_sum, &row.amounts));
+        told.extend(steady.into_iter().map(|Steady { slot, mut amounts, .. }| {
+            let sums = long_sum.iter().zip(&short_sum);
+            for (amount, (long, short)) in amounts.iter_mut().zip(sums) {
+                *amount *= if *long <= 0.0 { 1.0 } else { short / long };
+            }
+            (slot, amounts)
+        }));
+        told.sort_unstable_by_key(|(slot, _)| *slot);
+        Settled { rest, elsewhere, slots: told }
+    }
+
+    /// Begins anew with slots that came or went: what clients ask of who is not their primary costs something else.
+    fn note_ours(&self, now: Instant, ours: &SlotSet) {
+        let mut known = self.ours.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = known.replace(ours.clone());
+        let Some(before) = before.filter(|before| before != ours) else { return };
+        let mut rows = self.rows.lock().unwrap_or_else(PoisonError::into_inner);
+        for slot in Slot::all().filter(|&slot| before.contains(slot) != ours.contains(slot)) {
+            let row = rows.entry(Some(slot)).or_default();
+            let since = if ours.contains(slot) { now } else { now.after(NEWS_TAKE) };
+            *row = Row { since, at: now, total: row.total, ..Row::default() };
+        }
+    }
+}
+
+/// Tells slots of which few requests were measured to be more like each other than they seem.
+///
+/// Of thousands of such slots those that seem heaviest are so by chance, and who moves them for what they seem to cost moves next to nothing. How far each is
+/// believed is its credibility, by how much slots differ beyond chance (H. Bühlmann, E. Straub, "Glaubwürdigkeit für Schadensätze", 1970).
+fn share_doubt(slots: &mut [Steady]) {
+    let mut counts: Vec<f64> = slots.iter().map(|row| row.measured).collect();
+    let middle = counts.len() / 2;
+    if counts.len() < 2 {
+        return;
+    }
+    let (_, median, _) = counts.select_nth_unstable_by(middle, f64::total_cmp);
+    let known_from = KNOWN_FROM.max(*median + STANDS_OUT * median.sqrt());
+    // Who came less than a second ago says nothing yet.
+    let mut few: Vec<&mut Steady> =
+        slots.iter_mut().filter(|row| row.measured < known_from && row.seconds >= 1.0).collect();
+    let sum = |of: &dyn Fn(&Steady) -> f64| few.iter().map(|row| of(row)).sum::<f64>();
+    let seconds = sum(&|row| row.seconds);
+    // Requests that are measured of one slot a second, and how far slots differ in that.
+    let mean = sum(&|row| row.measured) / seconds;
+    if few.len() < 2 || mean <= 0.0 {
+        return;
+    }
+    let differences = sum(&|row| row.seconds * (row.measured / row.seconds - mean).powi(2));
+    let by_chance = mean * (few.len() - 1) as f64;
+    let spread = seconds - sum(&|row| row.seconds.powi(2)) / seconds;
+    let variance = (differences - by_chance).max(0.0) / spread;
+    let mut amounts = [0.0; MEASURES];
+    for row in &few {
+        let part = row.seconds / seconds;
+        add(&mut amounts, &row.amounts.map(|amount| amount * part));
+    }
+    for row in &mut few {
+        let credibility = row.seconds * variance / (row.seconds * variance + mean);
+        for (own, all) in row.amounts.iter_mut().zip(amounts) {
+            *own = all + credibility * (*own - all);
+        }
+    }
+}
+
+impl Row {
+    /// The load of `slot`, which has these rates, as they are `now` at a node that runs since `began`.
+    fn steady(mut self, slot: Slot, amounts: Amounts, (now, began): (Instant, Instant)) -> Steady {
+        self.fade(now);
+        let [_, seen] = seen(now.since(began.max(self.since)));
+        let [_, measured] = self.measured;
+        // The variance of a count that fades is half of what it is of one that does not, once it has seen its window.
+        let seconds = WINDOWS[1].as_secs_f64() * seen / (1.0 - seen / 2.0);
+        Steady { slot, amounts, measured: measured / seen * seconds, seconds }
+    }
+
+    /// Notes the rates at the start of this piece of time, before the first request of it is added.
+    pub(super) fn mark(&mut self, now: Instant) {
+        let at = Instant(now.0 - now.0 % PIECE_NANOS);
+        if at > self.marks[1].at {
+            self.fade(at);
+            self.marks = [self.marks[1], Mark { at, rates: self.rates[0] }];
+        }
+    }
+
+    /// The rates of the last seconds alone, and how long these are.
+    fn latest(mut self, now: Instant, began: Instant) -> (Amounts, Duration) {
+        self.fade(now);
+        let from = Instant((now.0 - now.0 % PIECE_NANOS).saturating_sub(PIECE_NANOS));
+        // Nothing came between then and the first mark since. Without one nothing came at all.
+        let first = self.marks.iter().find(|mark| mark.at >= from);
+        let mut rates = self.rates[0];
+        let before = first.map_or(rates, |mark| {
+            mark.rates.map(|rate| rate * left(now.since(mark.at), WINDOWS[0]))
+        });
+        let past = now.since(from.max(began).max(self.since));
+        let [seen, _] = seen(past);
+        for (rate, before) in rates.iter_mut().zip(before) {
+            *rate = (*rate - before).max(0.0) / seen;
+        }
+        (rates, past)
+    }
+
+    /// Whether the rates of a time of this length are others than those of a longer one, by number or by processor time. Of n requests that were measured the number deviates by its square root.
+    fn differ(&self, [short, long]: [&Amounts; 2], past: Duration) -> bool {
+        let seen = (past.as_secs_f64() * self.measured[0]).max(1.0);
+        let operations =
+            |rates: &Amounts| rates[Measure::Reads as usize] + rates[Measure::Writes as usize];
+        let cpu = |rates: &Amounts| rates[Measure::CpuNanos as usize];
+        [(operations(short), operations(long)), (cpu(short), cpu(long))]
+            .into_iter()
+            .any(|(short, long)| (short - long).abs() > DEVIATIONS / seen.sqrt() * short.max(long))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter::once;
+
+    use ringhold_types::prng::Prng;
+
+    use super::*;
+
+    fn slot(number: u16) -> Slot {
+        Slot::new(number).expect("there is one")
+    }
+
+    /// Tells `load` of so many requests a second on a slot, each measured.
+    fn ask(load: &Load, number: u16, seconds: core::ops::Range<u64>, per_second: u64) {
+        for second in seconds {
+            for part in 0..per_second {
+                let now = Instant(0)
+                    .after(Duration::from_millis(1000 * second + 1000 * part / per_second));
+                let mut amounts = [0.0; MEASURES];
+                (amounts[Measure::Reads as usize], amounts[Measure::CpuNanos as usize]) =
+                    (1.0, 1e4);
+                load.add(now, once((Some(slot(number)), amounts)));
+            }
+        }
+    }
+
+    #[test]
+    fn what_comes_while_it_is_told_makes_no_slot_seem_cheap() {
+        let load = Load::new(Instant(0), || 0);
+        (1..=200).for_each(|number| ask(&load, number, 0..60, 20));
+        // Time goes on to the next piece, and its first requests come.
+        let pause = || {
+            let now = Instant(0).after(Duration::from_millis(60_100));
+            let mut amounts = [0.0; MEASURES];
+            amounts[Measure::Reads as usize] = 1.0;
+            load.add(now, (1..=200).map(|number| (Some(slot(number)), amounts)));
+        };
+        let ours = (1..=200).map(slot).collect();
+        let settled = load.settled(Instant(0).after(Duration::from_millis(59_900)), &ours, pause);
+        let least = (1..=200).map(|number| reads(&settled, number)).fold(f64::INFINITY, f64::min);
+        assert!(least > 17.0, "{least}");
+    }
+
+    fn reads(settled: &Settled, number: u16) -> f64 {
+        let of = settled.slots.iter().find(|(of, _)| *of == slot(number));
+        of.map_or(0.0, |(_, amounts)| amounts[Measure::Reads as usize])
+    }
+
+    #[test]
+    fn what_changes_is_told_of_late_and_all_else_in_the_long_run() {
+        let load = Load::new(Instant(0), || 0);
+        ask(&load, 1, 0..300, 50);
+        ask(&load, 1, 300..310, 200);
+        ask(&load, 2, 0..310, 1);
+        let ours = [1, 2].map(slot).into_iter().collect();
+        let settled = load.settled(Instant(0).after(Duration::from_secs(310)), &ours, || {});
+        assert!(reads(&settled, 1) > 130.0, "{settled:?}");
+        assert!((0.8..1.2).contains(&reads(&settled, 2)), "{settled:?}");
+    }
+
+    #[test]
+    fn what_was_before_the_last_seconds_is_not_told_of_a_slot_that_is_hot_now() {
+        let load = Load::new(Instant(0), || 0);
+        ask(&load, 1, 0..60, 20);
+        ask(&load, 2, 0..60, 200);
+        ask(&load, 1, 60..66, 200);
+        ask(&load, 2, 60..66, 20);
+        let ours = [1, 2].map(slot).into_iter().collect();
+        let settled = load.settled(Instant(0).after(Duration::from_secs(66)), &ours, || {});
+        assert!((180.0..220.0).contains(&reads(&settled, 1)), "{settled:?}");
+        assert!((15.0..30.0).contains(&reads(&settled, 2)), "{settled:?}");
+    }
+
+    #[test]
+    fn slots_that_are_seldom_asked_for_are_told_right_together() {
+        let load = Load::new(Instant(0), || 0);
+        let count = 200;
+        for tick in 0..3000_u16 {
+            let now = Instant(0).after(Duration::from_millis(100) * u32::from(tick));
+            let mut amounts = [0.0; MEASURES];
+            amounts[Measure::Reads as usize] = 1.0;
+            // Six requests a second among all, each time of another slot.
+            if tick % 5 < 3 {
+                load.add(now, once((Some(slot(tick.wrapping_mul(7919) % count)), amounts)));
+            }
+        }
+        let ours = (0..count).map(slot).collect();
+        let settled = load.settled(Instant(0).after(Duration::from_secs(300)), &ours, || {});
+        assert_eq!(settled.slots.len(), usize::from(count), "each once");
+        let sum: f64 = (0..count).map(|number| reads(&settled, number)).sum();
+        assert!((5.0..7.0).contains(&sum), "{sum}");
+    }
+
+    /// The costliest of 2,000 slots, times their mean, when requests come at random and those of odd number have `times` as many as the others.
+    fn costliest(times: u64, seconds: u64) -> (Slot, f64) {
+        let (load, mut prng) = (Load::new(Instant(0), || 0), Prng::new(1));
+        let mut draw = |below| u16::try_from(prng.below(below)).expect("it is a small number");
+        for tick in 0..100 * seconds {
+            let number = draw(1000) * 2 + u16::from(draw(1 + times) > 0);
+            let mut amounts = [0.0; MEASURES];
+            amounts[Measure::CpuNanos as usize] = 1.0;
+            load.add(
+                Instant(0).after(Duration::from_millis(10 * tick)),
+                once((Some(slot(number)), amounts)),
+            );
+        }
+        let at = Instant(0).after(Duration::from_secs(seconds));
+        let settled = load.settled(at, &(0..2000).map(slot).collect(), || {});
+        let costs = settled
+            .slots
+            .iter()
+            .map(|(slot, amounts)| (*slot, amounts[Measure::CpuNanos as usize]));
+        let mean = costs.clone().map(|(_, cost)| cost).sum::<f64>() / 2000.0;
+        let costliest = costs.max_by(|(_, one), (_, other)| one.total_cmp(other));
+        let (slot, cost) = costliest.expect("there are slots");
+        (slot, cost / mean)
+    }
+
+    #[test]
+    fn of_slots_that_are_alike_none_seems_to_cost_much_more_than_another() {
+        // Some 3 requests of each are measured, 16, and 80.
+        for seconds in [60, 320, 1600] {
+            let (_, cost) = costliest(1, seconds);
+            assert!(cost < 1.4, "{cost} after {seconds} s");
+        }
+    }
+
+    #[test]
+    fn slots_that_differ_are_told_apart_though_few_of_their_requests_are_measured() {
+        let (slot, cost) = costliest(9, 60);
+        assert!(slot.index() % 2 == 1 && cost > 1.5, "{slot:?} {cost}");
+    }
+
+    #[test]
+    fn slots_that_have_just_come_leave_what_is_known_of_another_as_it_is() {
+        let load = Load::new(Instant(0), || 0);
+        let now = Instant(0).after(Duration::from_secs(10));
+        ask(&load, 1, 0..10, 1);
+        let known = reads(&load.settled(now, &[1].map(slot).into_iter().collect(), || {}), 1);
+        let settled = load.settled(now, &[1, 2, 3].map(slot).into_iter().collect(), || {});
+        let told = reads(&settled, 1);
+        assert!(known > 0.5 && (told - known).abs() < 0.1, "{known} to {told}: {settled:?}");
+    }
+
+    #[test]
+    fn a_slot_that_comes_is_measured_anew_and_one_that_goes_is_the_rest() {
+        let load = Load::new(Instant(0), || 0);
+        let at = |seconds| Instant(0).after(Duration::from_secs(seconds));
+        ask(&load, 1, 0..100, 50);
+        let first = [1].map(slot).into_iter().collect();
+        assert!(reads(&load.settled(at(100), &first, || {}), 1) > 45.0);
+        // Clients go on to ask this node for some of it.
+        let other = [2].map(slot).into_iter().collect();
+        assert!(load.settled(at(100), &other, || {}).rest[Measure::Reads as usize] < 0.1);
+        ask(&load, 1, 100..105, 3000);
+        ask(&load, 1, 105..108, 10);
+        ask(&load, 2, 100..108, 40);
+        let settled = load.settled(at(108), &other, || {});
+        assert!((35.0..45.0).contains(&reads(&settled, 2)), "{settled:?}");
+        assert!((8.0..12.0).contains(&settled.rest[Measure::Reads as usize]), "{settled:?}");
+    }
+}

@@ -1,0 +1,89 @@
+//! Who leads the metadata, as far as a node knows, and the heartbeats that it is sent.
+
+use std::collections::BTreeSet;
+
+use ringhold_cluster::control_message::{Control, Unheard};
+use ringhold_cluster::failover::detector::PERIOD;
+use ringhold_cluster::leader::META_LEASE;
+use ringhold_cluster::map::command::Command;
+use ringhold_types::id::Member;
+use ringhold_types::time::{Duration, Instant};
+
+use super::{ASK_EVERY, Core, Output, To, send};
+
+/// The metadata heartbeats whose send time is remembered.
+const META_SENT_MAX: usize = 64;
+/// Without an answer of the leader for so long a node asks who leads.
+pub(super) const LEADER_LOST: Duration = PERIOD.saturating_mul(3);
+
+impl Core {
+    /// Tells the metadata leader that this node is there, and looks for the leader when there is none that answers.
+    pub(super) fn tell_leader(&mut self, now: Instant, me: Member, out: &mut Vec<Output>) {
+        let is_lost = now.since(self.meta_answered) > LEADER_LOST || self.leader.is_none();
+        if is_lost && now.since(self.asked_leader_at) >= ASK_EVERY {
+            self.asked_leader_at = now;
+            for member in self.map.members().filter(|member| *member != me).collect::<Vec<_>>() {
+                send(To::Member(member), Control::WhoLeads, out);
+            }
+        }
+        let suspects: BTreeSet<Member> = self.heartbeats.suspects(now).collect();
+        let is_new = !suspects.is_subset(&self.told_suspects);
+        if now.since(self.meta_sent_at) < PERIOD && !is_new {
+            return;
+        }
+        let Some(leader) = self.leader() else { return };
+        self.meta_sent_at = now;
+        self.meta_id += 1;
+        self.meta_sent.push_back((self.meta_id, now));
+        if self.meta_sent.len() > META_SENT_MAX {
+            self.meta_sent.pop_front();
+        }
+        self.told_suspects.clone_from(&suspects);
+        let (id, have) = (self.meta_id, self.map.idx);
+        let suspects = suspects.into_iter().collect();
+        let unheard = Unheard { suspects, around: self.around.clone() };
+        let beat = Control::MetaBeat { id, unheard, have };
+        self.send_or_take(now, leader, beat, out);
+        if self.map.settings.is_auto_reset && !self.map.is_leased(me) {
+            self.ask_leader(now, Command::Leased { by: me, as_of: self.applied }, None, out);
+        }
+    }
+
+    pub(super) fn on_meta_answer(&mut self, from: Member, (id, term): (u64, u64), is_voter: bool) {
+        let Some(&(_, sent_at)) = self.meta_sent.iter().find(|(known, _)| *known == id) else {
+            return;
+        };
+        self.learn_leader(term, from);
+        self.bereft_of = None;
+        self.is_voter = is_voter;
+        self.meta_answered = self.meta_answered.max(sent_at);
+        self.view.leases.hold_meta(sent_at.after(META_LEASE));
+    }
+
+    /// Takes `leader` for the leader of `term`, unless a newer one is known or the map knows it for dead.
+    pub(super) fn learn_leader(&mut self, term: u64, leader: Member) {
+        if self.is_gone(leader) {
+            return;
+        }
+        let is_newer = self.leader.is_none_or(|(known, member)| {
+            // One part of the log leads a term; the process that holds it may have registered anew since.
+            term > known || term == known && member.node == leader.node && leader >= member
+        });
+        if is_newer {
+            if self.leader.map(|(_, member)| member) != Some(leader) {
+                // It is told at once.
+                self.meta_sent_at = Instant(0);
+            }
+            self.leader = Some((term, leader));
+        }
+    }
+
+    /// Whether the map says that this incarnation is dead; one that it does not know yet is not.
+    pub(super) fn is_gone(&self, member: Member) -> bool {
+        let record = self.map.node(member.node);
+        record.is_some_and(|record| {
+            member.incarnation < record.incarnation
+                || member.incarnation == record.incarnation && !record.is_alive
+        })
+    }
+}

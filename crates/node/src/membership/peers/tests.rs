@@ -1,0 +1,101 @@
+//! Facts about connections that are not open yet.
+
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::{FOUNDER, Founding, Settings};
+use ringhold_types::id::{Incarnation, MapIdx, NodeId};
+use ringhold_types::slot::SLOTS;
+
+use super::*;
+
+fn name(text: &str) -> NodeName {
+    NodeName::new(text).expect("a name")
+}
+
+/// The process number `process` of node `b` registers.
+fn register(map: &mut Map, process: u32, address: &str) {
+    let announced = Box::new(Announcement::of(process.into(), 2, address));
+    let after = Incarnation(process - 1);
+    let register = Command::Register { name: name("b"), after, announced };
+    map.apply(MapIdx(map.idx.0 + 1), 1, &[register]);
+}
+
+/// The founder `a`, and `b`, which is at `b:1`.
+fn two_nodes() -> Map {
+    let founding = Founding {
+        cluster: ClusterId(1),
+        hash_seed: 1,
+        settings: Settings::STANDARD,
+        slots: SLOTS,
+    };
+    let mut map = Map::founded(founding, name("a"), Announcement::of(1, 1, "a:1"));
+    register(&mut map, 1, "b:1");
+    map
+}
+
+#[test]
+fn who_has_moved_is_dialled_where_it_is_though_it_spoke_before_the_map_told_of_it() {
+    let mut map = two_nodes();
+    let mut peers = Peers::new((1, RaftId(1)), Vec::new(), 1 << 32);
+    peers.set_map(Some(FOUNDER), &map, &mut Vec::new());
+    let next = Member { node: NodeId(2), incarnation: Incarnation(2) };
+    let dialled = |peers: &mut Peers, now, map: &Map| {
+        let mut out = Vec::new();
+        peers.send_control(now, (To::Member(next), &Control::WhoLeads), map, &mut out);
+        out.into_iter().find_map(|it| {
+            let PeerOut::Connect { connection, address } = it else { return None };
+            Some((connection, address.to_string()))
+        })
+    };
+    let (connection, address) = dialled(&mut peers, Instant(1), &map).expect("it dials");
+    assert_eq!(address, "b:1", "nothing else is known");
+    peers.refused(Instant(1), connection, &mut Vec::new());
+    register(&mut map, 2, "b:2");
+    peers.set_map(Some(FOUNDER), &map, &mut Vec::new());
+    let again = dialled(&mut peers, Instant(1).after(2 * RETRY), &map);
+    assert_eq!(again.map(|(_, address)| address).as_deref(), Some("b:2"));
+}
+
+#[test]
+fn requests_and_answers_that_come_before_a_connection_are_all_sent_on_it() {
+    let map = two_nodes();
+    let other = map.members().last().expect("it is registered");
+    let mut peers = Peers::new((1, RaftId(1)), Vec::new(), 1 << 32);
+    let (mut out, now) = (Vec::new(), Instant(1));
+    peers.set_map(Some(FOUNDER), &map, &mut out);
+    let count = 5 * QUEUE_MAX;
+    for number in 0..count {
+        peers.send_request(now, (other, number.to_le_bytes().to_vec()), &map, &mut out);
+    }
+    let [PeerOut::Connect { connection, .. }] = out[..] else { panic!("it dials: {out:?}") };
+    out.clear();
+    peers.opened(now, connection, &mut out);
+    let sent = out.iter().filter_map(|it| {
+        let PeerOut::Send { frame, .. } = it else { return None };
+        Some(&frame[..])
+    });
+    // The first says who it is.
+    let expected = (0..count).map(usize::to_le_bytes);
+    assert!(sent.skip(1).eq(expected.collect::<Vec<_>>().iter().map(|it| &it[..])));
+}
+
+#[test]
+fn who_breaks_a_rule_is_sent_away_and_nobody_else() {
+    let mut peers = Peers::new((1, RaftId(1)), Vec::new(), 1 << 32);
+    let now = Instant(1);
+    for (connection, node) in [(1, 2), (2, 3), (3, 2)] {
+        let from = Some(Member { node: NodeId(node), incarnation: Incarnation(1) });
+        let (version, cluster, to) = (PEER_VERSION, 0, None);
+        let (from_voter, to_voter, lane) = (RaftId(0), RaftId(0), Lane::Control);
+        let hello = Hello { version, cluster, from, to, from_voter, to_voter, lane };
+        peers.accepted(connection);
+        peers.received(now, connection, &hello.to_bytes(), &mut Vec::new());
+    }
+    let mut out = Vec::new();
+    let from = Member { node: NodeId(2), incarnation: Incarnation(1) };
+    peers.send_away(Sender::Member(from), &mut out);
+    assert!(matches!(
+        out[..],
+        [PeerOut::Close { connection: 1 }, PeerOut::Close { connection: 3 }]
+    ));
+}

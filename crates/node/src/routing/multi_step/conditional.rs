@@ -1,0 +1,165 @@
+//! Writes on several members under one condition: `MSETNX`, and `EXEC` with watched keys.
+//!
+//! The parts are executed phase by phase ([`Phase`]), and the first phase in which one is declined or fails is the last. One
+//! write goes ahead of the others, chosen by the keys and not by the order of the arguments: clients that compete for the same keys
+//! meet there, and those that lose have written nothing.
+
+use std::collections::BTreeMap;
+
+use ringhold_store::hash::HashSeed;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::encode::Encoder;
+use ringhold_wire::resp::reply::Item;
+use ringhold_wire::resp::table::CommandId;
+
+use super::exec::Replies;
+use super::{Failed, Next, Procedure, Request};
+use crate::args::Args;
+use crate::commands::Failure;
+use crate::routing::merge::{Tally, head, replies};
+use crate::session::resp::RespSession;
+
+/// When a part is executed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Phase {
+    /// Reads that check the condition.
+    Check,
+    /// The write that decides.
+    First,
+    /// The other writes.
+    Rest,
+}
+
+/// Which command it is.
+#[derive(Debug)]
+pub(super) enum Kind {
+    MSetNx,
+    Exec(Replies),
+}
+
+/// The parts of a command, and what became of them.
+#[derive(Debug)]
+pub(crate) struct Conditional {
+    kind: Kind,
+    protocol: Protocol,
+    /// The parts that were not sent, with their numbers.
+    unsent: BTreeMap<Phase, Vec<(usize, Request)>>,
+    /// The phase that is under way, and the numbers of its parts.
+    sent: (Phase, Vec<usize>),
+    /// The replies of the parts that are done, by number.
+    replies: Vec<Vec<u8>>,
+    tally: Tally,
+}
+
+pub(super) fn begin_msetnx(
+    args: Args<'_>,
+    session: &RespSession,
+    seed: HashSeed,
+) -> Result<(Procedure, Next), Failure> {
+    if args.len().is_multiple_of(2) {
+        return Err(Failure::arity(CommandId::MSetNx.command()));
+    }
+    let mut slots: BTreeMap<Slot, [Vec<&[u8]>; 2]> = BTreeMap::new();
+    for idx in (1..args.len()).step_by(2) {
+        let (key, value) = (args.get(idx), args.get(idx + 1));
+        let [check, write] =
+            slots.entry(seed.key(key).slot).or_insert_with(|| [vec![b"EXISTS"], vec![b"MSETNX"]]);
+        check.push(key);
+        write.extend([key, value]);
+    }
+    let mut parts = Vec::new();
+    for (slot, [check, write]) in slots {
+        let phase = if parts.is_empty() { Phase::First } else { Phase::Rest };
+        parts.push((Phase::Check, Request::read(slot, session.namespace, &check)));
+        parts.push((phase, Request::write(slot, session.namespace, &write)));
+    }
+    Ok(Conditional::begin(Kind::MSetNx, parts, session.protocol))
+}
+
+impl Conditional {
+    pub(super) fn begin(
+        kind: Kind,
+        parts: Vec<(Phase, Request)>,
+        protocol: Protocol,
+    ) -> (Procedure, Next) {
+        let all = parts.iter().filter(|(_, request)| request.is_write).count();
+        let replies = vec![Vec::new(); parts.len()];
+        let mut unsent: BTreeMap<Phase, Vec<_>> = BTreeMap::new();
+        for (number, (phase, request)) in parts.into_iter().enumerate() {
+            unsent.entry(phase).or_default().push((number, request));
+        }
+        let (sent, tally) = ((Phase::Check, Vec::new()), Tally { done: 0, in_doubt: 0, all });
+        let mut conditional = Self { kind, protocol, unsent, sent, replies, tally };
+        let next = conditional.go_on();
+        (Procedure::Conditional(conditional), next)
+    }
+
+    pub(super) fn held_len(&self) -> usize {
+        let unsent = self.unsent.values().flatten().map(|(_, request)| &request.bytes);
+        unsent.chain(&self.replies).map(Vec::len).sum()
+    }
+
+    pub(super) fn advance(&mut self, answers: &[Vec<u8>]) -> Next {
+        let is_write = self.sent.0 != Phase::Check;
+        let (mut is_declined, mut failure) = (false, None);
+        for (&number, answer) in self.sent.1.iter().zip(answers) {
+            // That of `EXEC` stands behind those of `MULTI` and the queued commands.
+            let reply = replies(answer).pop().unwrap_or_default();
+            match self.has_held(reply) {
+                Ok(true) => {
+                    self.tally.done += usize::from(is_write);
+                    self.replies[number] = reply.to_vec();
+                }
+                Ok(false) => is_declined = true,
+                Err(failed) => {
+                    self.tally.in_doubt += usize::from(is_write && failed.is_in_doubt);
+                    failure.get_or_insert(failed);
+                }
+            }
+        }
+        let is_untouched = self.tally.done + self.tally.in_doubt == 0;
+        match failure {
+            _ if is_declined && is_untouched => self.declined(),
+            Some(failed) if is_untouched => failed.reply(),
+            Some(failed) => Next::in_doubt(self.tally, &failed.cause()),
+            None if is_declined => {
+                Next::in_doubt(self.tally, "a key was changed meanwhile and is left as it is")
+            }
+            None => self.go_on(),
+        }
+    }
+
+    /// Whether the condition of a part has held, by its reply.
+    fn has_held(&self, reply: &[u8]) -> Result<bool, Failed> {
+        match (&self.kind, self.sent.0, head(reply)) {
+            (Kind::MSetNx, Phase::Check, Some(Item::Integer(found))) => Ok(found == 0),
+            (Kind::MSetNx, _, Some(Item::Integer(written))) => Ok(written == 1),
+            (Kind::Exec(_), _, Some(Item::Array(_))) => Ok(true),
+            (Kind::Exec(_), _, Some(Item::Null)) => Ok(false),
+            _ => Err(Failed::of(reply)),
+        }
+    }
+
+    fn go_on(&mut self) -> Next {
+        let Some((phase, parts)) = self.unsent.pop_first() else {
+            return Next::Reply(match &self.kind {
+                Kind::MSetNx => b":1\r\n".to_vec(),
+                Kind::Exec(replies) => replies.merge(&self.replies, self.protocol),
+            });
+        };
+        let (numbers, requests) = parts.into_iter().unzip();
+        self.sent = (phase, numbers);
+        Next::Round(requests)
+    }
+
+    fn declined(&self) -> Next {
+        let mut bytes = Vec::new();
+        let mut reply = Encoder::new(&mut bytes, self.protocol);
+        match self.kind {
+            Kind::MSetNx => reply.integer(0),
+            Kind::Exec(_) => reply.null_array(),
+        }
+        Next::Reply(bytes)
+    }
+}

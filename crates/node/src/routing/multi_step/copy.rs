@@ -1,0 +1,151 @@
+//! `COPY`, `RENAME` and `RENAMENX` from one member to another.
+//!
+//! ```text
+//!            the entry            it is committed
+//!   Reading ───────────▶ Writing ─────────────────▶ Deleting (not for COPY)
+//!      ▲                    │
+//!      └────────────────────┘ the target is not as expected, and may be replaced
+//! ```
+//!
+//! The target is expected to be missing at first. An entry there is replaced only if it was seen *before* the source was read
+//! and has not changed since: otherwise an old value of the source could replace a newer one that another client has moved
+//! there. The source is deleted only if it is still what was read.
+
+use ringhold_store::hash::HashSeed;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::reply::Item;
+use ringhold_wire::resp::table::CommandId;
+
+use super::{Failed, Next, Procedure, Request, error};
+use crate::args::Args;
+use crate::commands::{Failure, copy_options};
+use crate::routing::merge::{Tally, elements, head};
+
+/// How often the target is tried; if others change it every time, the client is told to try again.
+const ATTEMPTS_MAX: u32 = 8;
+
+/// An entry on its way to another key.
+#[derive(Debug)]
+pub(crate) struct Copying {
+    id: CommandId,
+    source: End,
+    target: End,
+    may_replace: bool,
+    attempts: u32,
+    state: State,
+}
+
+#[derive(Debug)]
+struct End {
+    slot: Slot,
+    namespace: NamespaceId,
+    key: Vec<u8>,
+    /// The header of the entry that was seen there last; empty: none.
+    header: Vec<u8>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Reading,
+    Writing,
+    Deleting,
+}
+
+pub(super) fn begin(
+    (id, args): (CommandId, Args<'_>),
+    namespace: NamespaceId,
+    seed: HashSeed,
+) -> Result<(Procedure, Next), Failure> {
+    let (database, may_replace) = if id == CommandId::Copy {
+        copy_options(args, namespace)?
+    } else {
+        (namespace, id == CommandId::Rename)
+    };
+    let end = |key: &[u8], namespace| End {
+        slot: seed.key(key).slot,
+        namespace,
+        key: key.to_vec(),
+        header: Vec::new(),
+    };
+    let (source, target) = (end(args.get(1), namespace), end(args.get(2), database));
+    let mut copying =
+        Copying { id, source, target, may_replace, attempts: 0, state: State::Reading };
+    let next = copying.read();
+    Ok((Procedure::Copy(copying), next))
+}
+
+impl Copying {
+    pub(super) fn is_reading(&self) -> bool {
+        self.state == State::Reading
+    }
+
+    pub(super) fn held_len(&self) -> usize {
+        self.source.key.len() + self.target.key.len()
+    }
+
+    pub(super) fn advance(&mut self, answer: &[u8]) -> Next {
+        let reply = |bytes: &[u8]| Next::Reply(bytes.to_vec());
+        let is_copy = self.id == CommandId::Copy;
+        match (self.state, head(answer)) {
+            (State::Reading, Some(Item::Null)) if is_copy => reply(b":0\r\n"),
+            (State::Reading, Some(Item::Null)) => Next::Reply(error("ERR no such key")),
+            (State::Reading, _) => self.write(answer).unwrap_or_else(|| Failed::of(answer).reply()),
+            (State::Writing, Some(Item::Integer(1))) if is_copy => reply(answer),
+            (State::Writing, Some(Item::Integer(1))) => self.delete(),
+            (State::Writing, Some(Item::Bulk(_))) if !self.may_replace => reply(b":0\r\n"),
+            (State::Writing, Some(Item::Bulk(header))) => {
+                self.target.header = header.to_vec();
+                self.read()
+            }
+            (State::Deleting, Some(Item::Integer(1))) if self.may_replace => reply(b"+OK\r\n"),
+            (State::Deleting, Some(Item::Integer(1))) => reply(answer),
+            (State::Deleting, Some(Item::Integer(0))) => Next::in_doubt(
+                Tally { done: 1, in_doubt: 0, all: 2 },
+                "the new key was written, but the old one had changed and is left as it is",
+            ),
+            (State::Writing | State::Deleting, _) => self.fail(&Failed::of(answer)),
+        }
+    }
+
+    fn read(&mut self) -> Next {
+        if self.attempts == ATTEMPTS_MAX {
+            let text = "TRYAGAIN the destination keeps changing and nothing was done, try again";
+            return Next::Reply(error(text));
+        }
+        self.attempts += 1;
+        self.state = State::Reading;
+        let End { slot, namespace, key, .. } = &self.source;
+        Next::Round(vec![Request::read(*slot, *namespace, &[b"CLUSTER", b"KEY-EXPORT", key])])
+    }
+
+    /// `None`: the answer is no entry.
+    fn write(&mut self, answer: &[u8]) -> Option<Next> {
+        let [header, value] = elements(answer)[..] else { return None };
+        let (Item::Bulk(header), Item::Bulk(value)) = (head(header)?, head(value)?) else {
+            return None;
+        };
+        self.source.header = header.to_vec();
+        self.state = State::Writing;
+        let End { slot, namespace, key, header: expected } = &self.target;
+        let words: [&[u8]; 6] = [b"CLUSTER", b"KEY-IMPORT", key, expected, header, value];
+        Some(Next::Round(vec![Request::write(*slot, *namespace, &words)]))
+    }
+
+    fn delete(&mut self) -> Next {
+        self.state = State::Deleting;
+        let End { slot, namespace, key, header } = &self.source;
+        let words: [&[u8]; 4] = [b"CLUSTER", b"KEY-DELETE", key, header];
+        Next::Round(vec![Request::write(*slot, *namespace, &words)])
+    }
+
+    fn fail(&self, failed: &Failed) -> Next {
+        let done = usize::from(self.state == State::Deleting);
+        let in_doubt = usize::from(failed.is_in_doubt);
+        if done + in_doubt == 0 {
+            return failed.reply();
+        }
+        let all = if self.id == CommandId::Copy { 1 } else { 2 };
+        Next::in_doubt(Tally { done, in_doubt, all }, &failed.cause())
+    }
+}

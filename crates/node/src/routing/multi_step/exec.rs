@@ -1,0 +1,157 @@
+//! `EXEC` with watched keys, divided into one transaction for each member.
+//!
+//! A guard (`CLUSTER KEY-GUARD`) in a transaction aborts it if a watched key was changed. Every watched key is checked before
+//! the first write or together with it. Those that are written must have one primary, which writes first: so a conflict never
+//! leaves a transaction half done.
+
+use std::collections::BTreeSet;
+
+use ringhold_cluster::codec::Encode;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::Slot;
+use ringhold_wire::resp::Protocol;
+use ringhold_wire::resp::command::command;
+use ringhold_wire::resp::table::CommandId;
+
+use super::conditional::{Conditional, Kind, Phase};
+use super::{Next, Placement, Procedure, Request};
+use crate::args::Args;
+use crate::commands::Failure;
+use crate::routing::merge::{Merge, elements, merge};
+use crate::routing::split::{self, PartOf, Scope, words_of};
+use crate::session::queue::Queue;
+use crate::session::reply_queue::Route;
+use crate::session::resp::{RespSession, Watched};
+use crate::shard::watch::DETACHED_MIN;
+
+/// How the replies of the members' transactions become that of the client's.
+#[derive(Debug)]
+pub(super) struct Replies {
+    merge: Merge,
+    /// For each part of each command, the number of the transaction that it is in.
+    places: Vec<usize>,
+}
+
+impl Replies {
+    pub(super) fn merge(&self, replies: &[Vec<u8>], protocol: Protocol) -> Vec<u8> {
+        let mut lists: Vec<_> = replies.iter().map(|reply| elements(reply).into_iter()).collect();
+        let next = |&place: &usize| lists[place].next().unwrap_or_default().to_vec();
+        let mut out = Vec::new();
+        merge(&self.merge, self.places.iter().map(next).collect(), protocol, &mut out);
+        out
+    }
+}
+
+/// What one member has of a transaction.
+struct Share<'a> {
+    /// One of its slots.
+    slot: Slot,
+    commands: Vec<u8>,
+    is_write: bool,
+    watched: Vec<&'a Watched>,
+}
+
+pub(super) fn begin(
+    queue: &Queue,
+    session: &RespSession,
+    placement: Placement<'_>,
+) -> Result<(Procedure, Next), Failure> {
+    if session.watched.len() > DETACHED_MIN {
+        return Err(Failure::owned(format!(
+            "ERR a transaction that involves other nodes can watch at most {DETACHED_MIN} keys"
+        )));
+    }
+    let mut written = BTreeSet::new();
+    for (id, args) in queue.iter().filter(|(id, _)| id.command().is_write()) {
+        written.extend(id.command().key_words(args.len()).map(|idx| args.get(idx)));
+    }
+    let (mut shares, mut deciding) = (Vec::new(), None);
+    for watched in session.watched.values() {
+        let place = place_of(watched.at.slot, &mut shares, placement);
+        shares[place].watched.push(watched);
+        if written.contains(&*watched.key) && *deciding.get_or_insert(place) != place {
+            return Err(Failure::text(
+                "ERR keys that a transaction both watches and writes must be on one node: give them one hash tag, as in \
+                 {user1}:a and {user1}:b",
+            ));
+        }
+    }
+    let home = shares.first().map_or(Slot::MIN, |share| share.slot);
+    let (mut commands, mut places) = (Vec::new(), Vec::new());
+    for (id, args) in queue.iter() {
+        let (parts, how) = split((id, args), home, placement)?;
+        commands.push((how, parts.len()));
+        for (route, bytes) in parts {
+            let Route::Slot(slot) = route else { unreachable!("it is a command on keys") };
+            let place = place_of(slot, &mut shares, placement);
+            shares[place].commands.extend(bytes);
+            shares[place].is_write |= id.command().is_write();
+            places.push(place);
+        }
+    }
+    let kind = Kind::Exec(Replies { merge: Merge::Each(commands), places });
+    let first = deciding.or_else(|| shares.iter().position(|share| share.is_write));
+    Ok(Conditional::begin(kind, parts_of(&shares, first, session.namespace), session.protocol))
+}
+
+/// The number of the share that has `slot`, which is added if there is none.
+fn place_of(slot: Slot, shares: &mut Vec<Share<'_>>, placement: Placement<'_>) -> usize {
+    let found = shares.iter().position(|share| placement.together(&[share.slot, slot]).is_some());
+    found.unwrap_or_else(|| {
+        shares.push(Share { slot, commands: Vec::new(), is_write: false, watched: Vec::new() });
+        shares.len() - 1
+    })
+}
+
+/// Divides a queued command among slots; one that any member can answer goes to `home`.
+fn split(
+    (id, args): (CommandId, Args<'_>),
+    home: Slot,
+    placement: Placement<'_>,
+) -> Result<(Vec<PartOf>, Merge), Failure> {
+    let slot = match split::scope(id, args, placement.seed) {
+        Scope::Slot(slot) => Some(slot),
+        Scope::Slots(slots) => placement.together(&slots),
+        Scope::Session if split::is_answered_anywhere(id) => Some(home),
+        Scope::Session | Scope::Everywhere => {
+            return Err(Failure::owned(format!(
+                "ERR '{}' cannot be in a transaction with watched keys that involves other nodes",
+                id.command().name
+            )));
+        }
+    };
+    match slot {
+        Some(slot) => Ok((vec![(Route::Slot(slot), split::whole(args))], Merge::One)),
+        None => split::split(id, args, (placement.seed, &[])),
+    }
+}
+
+/// The transaction of each share, in their order, and behind these the checks of those that write after the `first`.
+fn parts_of(
+    shares: &[Share<'_>],
+    first: Option<usize>,
+    namespace: NamespaceId,
+) -> Vec<(Phase, Request)> {
+    let (mut parts, mut checks) = (Vec::new(), Vec::new());
+    for (place, Share { slot, commands, is_write, watched }) in shares.iter().enumerate() {
+        let part = |phase, commands: &[u8], guarded: &[&Watched]| {
+            let mut bytes = words_of(&[b"MULTI"]);
+            bytes.extend_from_slice(commands);
+            for Watched { key, token, .. } in guarded {
+                command(&mut bytes, &[b"CLUSTER", b"KEY-GUARD", key, &token.to_bytes()]);
+            }
+            command(&mut bytes, &[b"EXEC"]);
+            (phase, Request { slot: *slot, namespace, bytes, is_write: phase != Phase::Check })
+        };
+        if !is_write {
+            parts.push(part(Phase::Check, commands, watched));
+        } else if first == Some(place) {
+            parts.push(part(Phase::First, commands, watched));
+        } else {
+            parts.push(part(Phase::Rest, commands, &[]));
+            checks.extend((!watched.is_empty()).then(|| part(Phase::Check, &[], watched)));
+        }
+    }
+    parts.append(&mut checks);
+    parts
+}

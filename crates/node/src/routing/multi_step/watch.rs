@@ -1,0 +1,71 @@
+//! `WATCH` of keys of other members: each primary begins a detached watch ([`crate::shard::watch`]), and the session keeps its token.
+
+use std::collections::BTreeMap;
+
+use ringhold_cluster::codec::Decode;
+use ringhold_store::hash::{HashSeed, KeyHash};
+use ringhold_wire::resp::reply::Item;
+
+use super::{Failed, Next, Procedure, Request};
+use crate::args::Args;
+use crate::commands::Failure;
+use crate::routing::merge::head;
+use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
+use crate::shard::watch::Token;
+
+/// The keys whose tokens are awaited.
+#[derive(Debug)]
+pub(crate) struct Watching {
+    keys: Vec<(KeyHash, Box<[u8]>)>,
+}
+
+pub(super) fn begin(
+    args: Args<'_>,
+    session: &RespSession,
+    seed: HashSeed,
+) -> Result<(Procedure, Next), Failure> {
+    let namespace = session.namespace;
+    let mut new = BTreeMap::new();
+    for key in (1..args.len()).map(|idx| args.get(idx)) {
+        let at = seed.key(key);
+        if !session.watched.contains_key(&(namespace, at.hash)) {
+            new.insert(at.hash, (at, Box::<[u8]>::from(key)));
+        }
+        if session.watched.len() + new.len() > WATCHED_MAX {
+            return Err(Failure::TOO_MANY_WATCHED);
+        }
+    }
+    let requests = new
+        .values()
+        .map(|(at, key)| Request::read(at.slot, namespace, &[b"CLUSTER", b"KEY-WATCH", key]));
+    let next = if new.is_empty() { ok() } else { Next::Round(requests.collect()) };
+    Ok((Procedure::Watch(Watching { keys: new.into_values().collect() }), next))
+}
+
+impl Watching {
+    pub(super) fn held_len(&self) -> usize {
+        self.keys.iter().map(|(_, key)| key.len()).sum()
+    }
+
+    /// Has the session watch all keys, or none if a token is missing.
+    pub(super) fn advance(&mut self, answers: &[Vec<u8>], session: &mut RespSession) -> Next {
+        let mut tokens = Vec::new();
+        for answer in answers {
+            if let Some(Item::Bulk(bytes)) = head(answer)
+                && let Ok(token) = Token::from_bytes(bytes)
+            {
+                tokens.push(token);
+            } else {
+                return Failed::of(answer).reply();
+            }
+        }
+        for ((at, key), token) in self.keys.drain(..).zip(tokens) {
+            session.watch(Watched { at, token, key, is_detached: true });
+        }
+        ok()
+    }
+}
+
+fn ok() -> Next {
+    Next::Reply(b"+OK\r\n".to_vec())
+}

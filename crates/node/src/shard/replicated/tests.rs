@@ -1,0 +1,614 @@
+//! Facts about copies of slots.
+
+use ringhold_cluster::map::command::{Batch, Command};
+use ringhold_cluster::map::node::{Announcement, NodeName};
+use ringhold_cluster::map::slot_set::SlotSet;
+use ringhold_cluster::map::view::Leases;
+use ringhold_cluster::map::{
+    AckMode, ClusterId, FOUNDER, Founding, Map, NamespaceRecord, Settings,
+};
+use ringhold_cluster::replication::Admission;
+use ringhold_store::budget::{Budget, EngineConfig, Geometry};
+use ringhold_store::entry::{Lookup, Outcome, UpdateError, ValueRef};
+use ringhold_store::shard::Probe;
+use ringhold_types::entry::{ContentType, Deadlines};
+use ringhold_types::id::Incarnation;
+use ringhold_types::prng::Prng;
+use ringhold_types::slot::SLOTS;
+use ringhold_types::time::Duration;
+
+use super::super::Key;
+use super::*;
+use crate::shard::content_types::OwnContentType;
+use crate::shard::invalidation::News;
+
+const SEED: u64 = 5;
+const START: Now = Now { instant: Instant(0), unix_micros: 1_800_000_000_000_000 };
+
+fn later(by: Duration) -> Now {
+    let micros = u64::try_from(by.as_micros()).expect("a short time");
+    Now { instant: START.instant.after(by), unix_micros: START.unix_micros + micros }
+}
+
+/// The only shard of a node with 8 MiB that is alone.
+fn bare_shard() -> ShardCell {
+    let config = EngineConfig { limit: 8 << 20, cores: 1, value_len_max: Some(1 << 20) };
+    let mut geometry = Geometry::new(&config).expect("a good limit");
+    geometry.shards = 1;
+    let budget = Budget::new(&geometry);
+    ShardCell::new(0, &geometry, HashSeed::new(SEED), &budget)
+}
+
+/// The same, whose slots are copies.
+fn shard() -> (ShardCell, Arc<ContentTypes>) {
+    let mut shard = bare_shard();
+    let leases = Arc::new(Leases::default());
+    let view = View { map: Arc::new(Map::unknown()), me: Member::default(), leases };
+    let types = Arc::new(ContentTypes::default());
+    shard.copy(Replicas::new(Arc::new(view), 0, 1), Arc::clone(&types));
+    (shard, types)
+}
+
+fn key(namespace: u16, bytes: &[u8]) -> Key<'_> {
+    Key { namespace: NamespaceId(namespace), bytes, at: HashSeed::new(SEED).key(bytes) }
+}
+
+fn put<'a>(value: &'a [u8], deadlines: Deadlines, content_type: ContentType<'a>) -> Decision<'a> {
+    Decision::Put(Put {
+        value: Value::Bytes(value),
+        kind: 0,
+        deadlines,
+        client_flags: 7,
+        content_type,
+    })
+}
+
+fn value_of(lookup: Lookup<'_>) -> Option<(Vec<u8>, Version, Deadlines)> {
+    let Lookup::Hit(entry) = lookup else { return None };
+    let bytes = match entry.value() {
+        ValueRef::Bytes(bytes) => bytes.to_vec(),
+        ValueRef::Large(large) => large.chunks().collect::<Vec<_>>().concat(),
+    };
+    Some((bytes, entry.version(), entry.deadlines()))
+}
+
+fn apply(shard: &mut ShardCell, slot: Slot, effect: &[u8]) -> Result<(), Refused> {
+    let mut result = Ok(());
+    shard.with_copies(START, |_, store, _| result = store.apply(slot, effect));
+    result
+}
+
+#[test]
+fn a_walk_makes_an_equal_copy() {
+    let (mut from, types) = shard();
+    let (mut to, other_types) = shard();
+    // The same content type has another number there.
+    other_types.keep(Some(b"first/other"), None).expect("it is short");
+    let css = types.keep(Some(b"text/css"), None).expect("it is short");
+    let mut prng = Prng::new(1);
+    let slot = Slot::of_key(b"{s}");
+    let names: Vec<(u16, String)> =
+        (0..500).map(|number| (number % 3 * 4, format!("{{s}}{number}"))).collect();
+    for (number, (namespace, name)) in names.iter().enumerate() {
+        let len = if number % 100 == 99 {
+            50_000
+        } else {
+            usize::try_from(prng.below(300)).expect("few")
+        };
+        let value: Vec<u8> = (0..len).map(|at| (at * 7 + number).to_le_bytes()[0]).collect();
+        let hard = prng.chance(1, 3).then(|| START.unix().after(Duration::from_secs(60)));
+        let content_type = if number % 2 == 0 { css.borrow() } else { ContentType::NONE };
+        let decision = put(&value, Deadlines { hard, soft: None }, content_type);
+        from.update(key(*namespace, name.as_bytes()), START, |_| decision).expect("there is room");
+    }
+    let mut cursor = None;
+    let (mut steps, mut together) = (0, 0);
+    loop {
+        let mut effects = Vec::new();
+        from.with_copies(START, |_, store, _| {
+            cursor = store.scan(slot, cursor, &mut |effect| effects.push(effect));
+        });
+        let len: usize = effects.iter().map(|effect| effect.len()).sum();
+        assert!(len < SCAN_STEP_LEN + 60_000, "a step is bounded");
+        for operation in &effects {
+            let (_, changes) = effect::read(operation).expect("it was written here");
+            let before_last = changes.len() - 1;
+            let value_len = |change: &Effect<'_>| {
+                if let Effect::Put { value, .. } = change { value.len() } else { 0 }
+            };
+            let len: usize = changes[..before_last].iter().map(value_len).sum();
+            assert!(len < PART_LEN, "few travel together: {len}");
+            together = together.max(changes.len());
+        }
+        to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
+        effects.iter().for_each(|effect| apply(&mut to, slot, effect).expect("there is room"));
+        steps += 1;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    assert!(steps > 5, "it is walked in steps");
+    assert!(together > 5, "some travel together");
+    for (number, (namespace, name)) in names.iter().enumerate() {
+        let key = key(*namespace, name.as_bytes());
+        let there = value_of(to.peek(key, START));
+        assert!(there.is_some() && there == value_of(from.peek(key, START)), "{name}");
+        let Lookup::Hit(entry) = to.peek(key, START) else { panic!("it is there") };
+        assert_eq!(entry.client_flags(), 7);
+        let own = OwnContentType::of(entry.content_type());
+        let text = other_types.text(own.borrow()).into_owned();
+        assert_eq!(text, if number % 2 == 0 { &b"text/css"[..] } else { b"" });
+    }
+    // What is deleted there is deleted here, and versions of later writes are later.
+    let stamp = |shard: &mut ShardCell| {
+        let mut stamp = Stamp::default();
+        shard.with_copies(START, |_, store, _| stamp = store.stamp(slot));
+        stamp
+    };
+    assert_eq!(stamp(&mut to).version, stamp(&mut from).version);
+    from.check_invariants();
+    to.check_invariants();
+}
+
+#[test]
+fn an_operation_is_done_whole_or_not_at_all() {
+    let (mut to, types) = shard();
+    let slot = Slot::of_key(b"{s}");
+    to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
+    let value = vec![b'x'; 3000];
+    let operation = |numbers: std::ops::Range<u32>| {
+        let mut writer = Writer::new(START.unix());
+        for number in numbers {
+            let name = format!("{{s}}{number}");
+            let change = Change::Put {
+                key: name.as_bytes(),
+                value: ringhold_store::entry::ChangeValue::Bytes(&value),
+                kind: 0,
+                deadlines: Deadlines::NEVER,
+                client_flags: 0,
+                content_type: ContentType::NONE,
+            };
+            writer.change(NamespaceId(0), &change, Version(u64::from(number) + 1), &types);
+        }
+        writer.finish()
+    };
+    let mut refused = None;
+    for number in 0..200 {
+        match apply(&mut to, slot, &operation(number * 30..number * 30 + 30)) {
+            Ok(()) => {}
+            Err(Refused::NoRoom) => {
+                refused = Some(number);
+                break;
+            }
+            Err(Refused::Malformed) => panic!("half of operation {number} was done"),
+        }
+    }
+    let refused = refused.expect("8 MiB are full");
+    assert!(refused * 90_000 > 6 << 20, "most of the memory is used before");
+    for number in 0..refused * 30 + 30 {
+        let name = format!("{{s}}{number}");
+        let is_there = value_of(to.peek(key(0, name.as_bytes()), START)).is_some();
+        assert_eq!(is_there, number < refused * 30, "{name}");
+    }
+    to.check_invariants();
+}
+
+#[test]
+fn what_the_primary_has_is_taken_whatever_would_be_refused_here() {
+    let (mut to, types) = shard();
+    let slot = Slot::of_key(b"{s}");
+    to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
+    // Less than the value, which is also longer than this node would take one.
+    assert_eq!(to.configure(NamespaceId(0), Some(600_000), true, START), Ok(true));
+    let (small, large) = (vec![b'x'; 100], vec![b'y'; (1 << 20) + 1]);
+    let mut writer = Writer::new(START.unix());
+    for (name, value) in [(&b"{s}1"[..], &small), (b"{s}2", &large)] {
+        let change = Change::Put {
+            key: name,
+            value: ringhold_store::entry::ChangeValue::Bytes(value),
+            kind: 0,
+            deadlines: Deadlines::NEVER,
+            client_flags: 0,
+            content_type: ContentType::NONE,
+        };
+        writer.change(NamespaceId(0), &change, Version(1), &types);
+    }
+    assert_eq!(apply(&mut to, slot, &writer.finish()), Ok(()));
+    for (name, value) in [(&b"{s}1"[..], small), (b"{s}2", large)] {
+        let found = value_of(to.peek(key(0, name), START)).expect("it is there").0;
+        assert!(found == value, "as it was sent");
+    }
+    to.check_invariants();
+}
+
+#[test]
+fn the_oldest_copies_are_named_and_those_in_use_are_kept() {
+    let mut shard = bare_shard();
+    let slot = Slot::of_key(b"{s}");
+    shard.shard.set_role(slot, Role::Backup);
+    let write = |shard: &mut ShardCell, number: usize| {
+        let name = format!("{{s}}{number}");
+        let decision = put(&[b'x'; 500], Deadlines::NEVER, ContentType::NONE);
+        shard.update(key(0, name.as_bytes()), START, |_| decision).expect("there is room");
+    };
+    (0..300).for_each(|number| write(&mut shard, number));
+    let name = |shard: &mut ShardCell| {
+        let mut named = Vec::new();
+        shard.shard.name_oldest_copies(u64::MAX, |namespace, at, version| {
+            named.push(((namespace, at), version));
+        });
+        named
+    };
+    let first = name(&mut shard);
+    let mut all = first.clone();
+    loop {
+        let next = name(&mut shard);
+        if next == first {
+            break;
+        }
+        all.extend(next);
+    }
+    assert_eq!(all.len(), 300, "each once");
+    assert!(all.is_sorted_by_key(|(_, version)| *version), "in the order of their writing");
+    shard.shard.set_role(slot, Role::Primary);
+    for _ in 0..2 {
+        assert!(matches!(shard.lookup(key(0, b"{s}3"), START), Lookup::Hit(_)));
+    }
+    write(&mut shard, 5);
+    let mut evict = |idx: usize| {
+        let (place, version) = all[idx];
+        shard.shard.evict_named(place, version, &mut shard.log)
+    };
+    assert!(evict(0) && !evict(0), "it is gone");
+    assert!(!evict(3) && evict(3), "what is in use is kept once more");
+    assert!(!evict(5), "it was written since");
+    shard.check_invariants();
+}
+
+#[test]
+fn copies_of_large_values_are_named_as_far_as_room_is_wanted() {
+    let mut shard = bare_shard();
+    shard.shard.set_role(Slot::of_key(b"{s}"), Role::Backup);
+    let value = vec![b'x'; 20_000];
+    for number in 0..10 {
+        let name = format!("{{s}}{number}");
+        let decision = put(&value, Deadlines::NEVER, ContentType::NONE);
+        shard.update(key(0, name.as_bytes()), START, |_| decision).expect("there is room");
+    }
+    let mut named = Vec::new();
+    for _ in 0..3 {
+        let name = |_, _, version| named.push(version);
+        let len = shard.shard.name_oldest_copies(50_000, name);
+        assert!((60_000..61_000).contains(&len), "three of them are enough: {len}");
+    }
+    assert_eq!(named.len(), 9);
+    assert!(named.is_sorted_by(|one, next| one < next), "the oldest first, and each once");
+}
+
+#[test]
+fn only_operations_of_the_slot_are_done() {
+    let (mut to, types) = shard();
+    let slot = Slot::of_key(b"a");
+    let mut writer = Writer::new(START.unix());
+    writer.change(NamespaceId(0), &Change::Delete { key: b"a" }, Version(1), &types);
+    writer.change(NamespaceId(0), &Change::Delete { key: b"b" }, Version(1), &types);
+    assert_eq!(apply(&mut to, slot, &writer.finish()), Err(Refused::Malformed));
+    assert_eq!(apply(&mut to, slot, b"\x00\x09"), Err(Refused::Malformed));
+}
+
+#[test]
+fn the_clock_of_a_slot_goes_on_with_another_primary() {
+    let (mut to, _) = shard();
+    let slot = Slot::of_key(b"a");
+    let ahead = Duration::from_secs(2);
+    let told = later(ahead).unix_micros;
+    to.with_copies(START, |_, store, _| {
+        store.set_kept(slot, Kept::Backup);
+        store.observe(slot, Stamp { clock_us: told, version: 9 });
+        store.set_kept(slot, Kept::Primary);
+    });
+    assert_eq!(to.clock(slot, START), later(ahead).unix(), "neither behind what was told nor past");
+    assert_eq!(to.clock(Slot::of_key(b"b"), START), START.unix(), "others are not");
+    assert_eq!(to.tick_copies(START), ahead, "its operator can be told");
+    let mut before = to.clock(slot, START);
+    for seconds in 1..400 {
+        let now = later(Duration::from_secs(seconds));
+        to.tick_copies(now);
+        let clock = to.clock(slot, now);
+        let passed = clock.0 - before.0;
+        assert!((989..=1001).contains(&passed), "it is slewed by a hundredth: {passed} ms");
+        before = clock;
+    }
+    assert_eq!(before, later(Duration::from_secs(399)).unix(), "in the end it is the node's");
+    // What is out of its mind does not use up the versions.
+    to.with_copies(START, |_, store, _| {
+        store.observe(slot, Stamp { clock_us: u64::MAX, version: u64::MAX });
+    });
+    to.update(key(0, b"a"), START, |_| put(b"v", Deadlines::NEVER, ContentType::NONE))
+        .expect("there is room");
+}
+
+#[test]
+fn a_stamp_that_was_long_on_its_way_does_not_set_a_slot_back() {
+    let (mut to, _) = shard();
+    let (slot, told) = (Slot::of_key(b"a"), later(Duration::from_millis(100)));
+    to.with_copies(START, |_, store, _| {
+        for clock_us in [told.unix_micros, START.unix_micros] {
+            store.observe(slot, Stamp { clock_us, version: 0 });
+        }
+        store.set_kept(slot, Kept::Primary);
+    });
+    assert_eq!(to.clock(slot, START), told.unix());
+}
+
+#[test]
+fn a_backup_whose_clock_has_caught_up_does_not_put_its_slots_ahead() {
+    let (mut to, _) = shard();
+    let slot = Slot::of_key(b"a");
+    let ms = |ms| later(Duration::from_millis(ms));
+    // It is 100 ms behind, and gains a twentieth.
+    for own in (0..=2000).step_by(100) {
+        let clock_us = ms(100 + own - own / 20).unix_micros;
+        to.with_copies(ms(own), |_, store, _| store.observe(slot, Stamp { clock_us, version: 0 }));
+    }
+    to.with_copies(ms(2000), |_, store, _| store.set_kept(slot, Kept::Primary));
+    assert_eq!(to.clock(slot, ms(2000)), ms(2000).unix(), "entries would die of the hand-over");
+}
+
+#[test]
+fn what_another_primary_changed_is_changed_for_who_watches_it() {
+    let (mut to, types) = shard();
+    let slot = Slot::of_key(b"{s}");
+    let watched = key(0, b"{s}a");
+    let token = to.watch(watched, START);
+    let mut writer = Writer::new(START.unix());
+    let change = Change::Put {
+        key: b"{s}a",
+        value: ringhold_store::entry::ChangeValue::Bytes(b"1"),
+        kind: 0,
+        deadlines: Deadlines::NEVER,
+        client_flags: 0,
+        content_type: ContentType::NONE,
+    };
+    writer.change(NamespaceId(0), &change, Version(7), &types);
+    to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
+    assert!(!to.is_changed(watched.at, token));
+    apply(&mut to, slot, &writer.finish()).expect("there is room");
+    to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Primary));
+    assert!(to.is_changed(watched.at, token));
+}
+
+/// The map of a founder, and the same after another node has registered and is to be filled with every slot.
+fn with_newcomer() -> (Map, Map, Member) {
+    let name = |text| NodeName::new(text).expect("a name");
+    let settings = Settings::STANDARD;
+    let founding = Founding { cluster: ClusterId(1), hash_seed: SEED, settings, slots: SLOTS };
+    let alone = Map::founded(founding, name("a"), Announcement::of(1, 1, "a"));
+    let mut both = alone.clone();
+    let register = Command::Register {
+        name: name("b"),
+        after: Incarnation(0),
+        announced: Box::new(Announcement::of(2, 2, "b")),
+    };
+    both.apply(MapIdx(2), 1, &[register]);
+    let newcomer = both.members().last().expect("it is registered");
+    let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(2) };
+    both.apply(MapIdx(3), 1, &[Command::SetFilling { batch, members: vec![newcomer], term: 1 }]);
+    (alone, both, newcomer)
+}
+
+fn view_of(map: &Map, me: Member) -> Arc<View> {
+    let leases = Leases::default().among(map);
+    leases.hold_meta(later(Duration::from_secs(60)).instant);
+    Arc::new(View { map: Arc::new(map.clone()), me, leases: Arc::new(leases) })
+}
+
+/// Carries what the founder and another member have to say to each other, once there and once back.
+fn exchange(now: Now, first: &mut ShardCell, (second, other): (&mut ShardCell, Member)) {
+    for (to, message) in mem::take(first.outbox().expect("it has copies")).messages {
+        assert_eq!(to, other);
+        second.receive(now, FOUNDER, [(&message, &Probe::NONE)].into_iter());
+    }
+    for (to, message) in mem::take(second.outbox().expect("it has copies")).messages {
+        assert_eq!(to, FOUNDER);
+        first.receive(now, other, [(&message, &Probe::NONE)].into_iter());
+    }
+}
+
+/// The founder and another member that has a copy of every slot, in a cluster with a relaxed namespace, 16, a confirm one, 17,
+/// and one that evicts nothing, 18.
+fn pair() -> (ShardCell, ShardCell, Member) {
+    let (alone, mut map, newcomer) = with_newcomer();
+    let (mut first, mut second) = (bare_shard(), shard().0);
+    first.copy(Replicas::alone(view_of(&alone, FOUNDER), 0, 1), Arc::default());
+    first.set_view(START, view_of(&map, FOUNDER));
+    second.set_view(START, view_of(&map, newcomer));
+    for tick in 1..200 {
+        let now = later(Duration::from_millis(10) * tick);
+        first.tick_copies(now);
+        first.transfer(now, &mut (1 << 20));
+        exchange(now, &mut first, (&mut second, newcomer));
+    }
+    let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(3) };
+    let add = Command::AddReplica { batch, by: FOUNDER, who: newcomer, stint: MapIdx(3) };
+    let modes = [("r", AckMode::Relaxed), ("c", AckMode::Confirm), ("n", AckMode::Strict)];
+    let put = modes.map(|(name, ack)| {
+        let record = NamespaceRecord {
+            name: name.into(),
+            ack,
+            default_ttl_ms: None,
+            quota: None,
+            is_evicted: name != "n",
+        };
+        Command::PutNamespace { record }
+    });
+    map.apply(MapIdx(4), 1, &[vec![add], put.to_vec()].concat());
+    let now = later(Duration::from_secs(2));
+    first.set_view(now, view_of(&map, FOUNDER));
+    second.set_view(now, view_of(&map, newcomer));
+    (first, second, newcomer)
+}
+
+#[test]
+fn a_reply_waits_as_its_namespace_says() {
+    let (mut first, mut second, other) = pair();
+    let slot = Slot::of_key(b"k");
+    let [strict, relaxed, confirm] = [0, 16, 17].map(|number| Some(NamespaceId(number)));
+    let now = later(Duration::from_secs(3));
+    let write = |first: &mut ShardCell, now| {
+        let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
+        first.update(key(16, b"k"), now, |_| decision).expect("there is room");
+        first.flush(now);
+    };
+    write(&mut first, now);
+    let gates = |first: &ShardCell| {
+        [strict, relaxed, confirm].map(|namespace| first.gate(slot, namespace, &[key(0, b"k")]))
+    };
+    let [of_strict, of_relaxed, of_confirm] = gates(&first);
+    assert!(of_strict.is_some() && of_strict == of_confirm, "it is not committed");
+    assert_eq!(of_relaxed, None, "it need not be");
+    write(&mut first, later(Duration::from_millis(3011)));
+    assert!(gates(&first)[1].is_some(), "but no more than 10 ms may be lost");
+    exchange(now, &mut first, (&mut second, other));
+    assert_eq!(gates(&first), [None; 3], "it is committed");
+    // No read lease is held.
+    let may_read = [strict, relaxed, confirm].map(|namespace| first.may_read(slot, namespace, now));
+    assert_eq!(may_read, [Err(Admission::Held), Ok(()), Ok(())]);
+    assert_eq!([strict, relaxed].map(|namespace| first.confirm(slot, namespace, now)), [None; 2]);
+    let confirmed = first.confirm(slot, confirm, now).expect("the other has to confirm it");
+    assert_eq!(first.confirm(slot, confirm, now), Some(confirmed), "once for all of a turn");
+    let replicas = |first: &ShardCell| first.replicas().expect("it has copies").commit(slot);
+    assert!(replicas(&first) < confirmed);
+    first.flush(now);
+    exchange(now, &mut first, (&mut second, other));
+    assert_eq!(replicas(&first), confirmed);
+    first.replicas().expect("it has copies").check_invariants();
+}
+
+#[test]
+fn what_is_not_evicted_is_refused_while_a_copy_has_no_room() {
+    let (mut first, _, other) = pair();
+    let now = later(Duration::from_secs(3));
+    first.configure(NamespaceId(18), None, false, now).expect("there is room");
+    let write = |first: &mut ShardCell, namespace: u16, name: &[u8]| {
+        let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
+        first.update(key(namespace, name), now, |_| decision)
+    };
+    assert!(write(&mut first, 18, b"k").is_ok());
+    let leases = Arc::clone(&first.replicas().expect("it has copies").view().leases);
+    leases.note_short(other, true);
+    assert_eq!(write(&mut first, 18, b"l"), Err(UpdateError::Full { retry: false }));
+    assert!(write(&mut first, 0, b"l").is_ok(), "the other evicts for this one");
+    let deleted = first.update(key(18, b"k"), now, |_| Decision::Delete);
+    assert_eq!(deleted, Ok(Outcome::Deleted));
+    leases.note_short(other, false);
+    assert!(write(&mut first, 18, b"l").is_ok());
+}
+
+#[test]
+fn what_a_node_wrote_alone_is_kept_and_given_to_the_next() {
+    let (alone, both, newcomer) = with_newcomer();
+    let (mut first, mut second) = (bare_shard(), shard().0);
+    let names: Vec<String> = (0..300).map(|number| format!("key{number}")).collect();
+    for name in &names {
+        let decision = put(name.as_bytes(), Deadlines::NEVER, ContentType::NONE);
+        first.update(key(0, name.as_bytes()), START, |_| decision).expect("there is room");
+    }
+    let written: Vec<_> =
+        names.iter().map(|name| value_of(first.peek(key(0, name.as_bytes()), START))).collect();
+    let replicas = Replicas::alone(view_of(&alone, FOUNDER), 0, 1);
+    first.copy(replicas, Arc::new(ContentTypes::default()));
+    let slot = Slot::of_key(b"key0");
+    assert_eq!(first.may_write(slot, START), Ok(()), "it serves on");
+    first.set_view(START, view_of(&both, FOUNDER));
+    second.set_view(START, view_of(&both, newcomer));
+    let mut proposals = Proposals::new();
+    for tick in 1..200 {
+        let now = later(Duration::from_millis(10) * tick);
+        let leases = &first.replicas().expect("it has copies").view().leases;
+        leases.hold(newcomer, now.instant.after(Duration::from_secs(1)));
+        first.tick_copies(now);
+        first.transfer(now, &mut (1 << 20));
+        exchange(now, &mut first, (&mut second, newcomer));
+        first.propose(now, Additions::Proposed, &mut proposals);
+    }
+    let there: usize = proposals.values().map(SlotSet::len).sum();
+    assert_eq!(there, usize::from(SLOTS), "all are ready to be added");
+    for (name, written) in names.iter().zip(written) {
+        let key = key(0, name.as_bytes());
+        assert!(written.is_some() && value_of(first.peek(key, START)) == written, "{name} is kept");
+        assert_eq!(value_of(second.peek(key, START)), written, "{name} is there too");
+    }
+    first.replicas().expect("it has copies").check_invariants();
+}
+
+#[test]
+fn who_is_told_that_an_entry_is_gone_waits_until_every_copy_knows() {
+    let (mut first, mut second, other) = pair();
+    let (slot, at) = (Slot::of_key(b"k"), later(Duration::from_secs(3)));
+    let hard = Some(at.unix().after(Duration::from_millis(10)));
+    let decision = put(b"v", Deadlines { hard, soft: None }, ContentType::NONE);
+    first.update(key(0, b"k"), at, |_| decision).expect("there is room");
+    first.flush(at);
+    exchange(at, &mut first, (&mut second, other));
+    let gate = |first: &ShardCell| first.gate(slot, Some(NamespaceId(0)), &[key(0, b"k")]);
+    assert_eq!(gate(&first), None);
+    let after = later(Duration::from_secs(4));
+    first.tick(after, 100);
+    assert!(value_of(first.peek(key(0, b"k"), after)).is_none());
+    assert!(gate(&first).is_some(), "the next primary may still have it");
+    first.flush(after);
+    exchange(after, &mut first, (&mut second, other));
+    assert_eq!(gate(&first), None);
+}
+
+#[test]
+fn versions_of_a_slot_that_begins_anew_are_greater_than_all_before() {
+    let write = |shard: &mut ShardCell, ms| {
+        let now = later(Duration::from_millis(ms));
+        let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
+        shard.update(key(0, b"k"), now, |_| decision).expect("there is room");
+        value_of(shard.peek(key(0, b"k"), now)).expect("it is there").1
+    };
+    let mut old = bare_shard();
+    let last = (0..10).map(|ms| write(&mut old, ms)).max();
+    assert!(Some(write(&mut bare_shard(), 10)) > last);
+}
+
+#[test]
+fn what_a_member_begins_to_serve_counts_as_changed_for_those_who_keep_values() {
+    let (mut shard, _) = shard();
+    let ask = |shard: &mut ShardCell, number: u64| {
+        let mut news = News::default();
+        shard.tell_changes((number - 1, number), START, &mut news);
+        news
+    };
+    assert!(ask(&mut shard, 1).is_gap);
+    assert!(ask(&mut shard, 2).changed.is_empty());
+    let slot = Slot::of_key(b"k");
+    shard.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Primary));
+    let news = ask(&mut shard, 3);
+    assert_eq!(news.changed, [(slot, u8::MAX)]);
+    assert!(news.served.is_empty(), "nothing says that nobody else serves it");
+    assert!(ask(&mut shard, 4).changed.is_empty());
+}
+
+/// Each of them fails when its rule is taken out.
+#[cfg(ringhold_mutants)]
+#[test]
+fn each_rule_has_its_history() {
+    use ringhold_cluster::testing::mutants::{Rule, fails_without};
+
+    fails_without(
+        Rule::EvictionGate,
+        who_is_told_that_an_entry_is_gone_waits_until_every_copy_knows,
+    );
+    fails_without(
+        Rule::VersionClock,
+        versions_of_a_slot_that_begins_anew_are_greater_than_all_before,
+    );
+    fails_without(
+        Rule::ServingTold,
+        what_a_member_begins_to_serve_counts_as_changed_for_those_who_keep_values,
+    );
+}

@@ -1,0 +1,128 @@
+//! Where an answer is put for the one who waits for it.
+//!
+//! Who waits can also be told that the answer is late, and goes on waiting: so no request needs a timer of its own.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::sync::oneshot::{Receiver, Sender, channel};
+
+use super::connection::Broken;
+use super::response::Answer;
+
+/// What is heard.
+#[derive(Debug)]
+pub(super) enum Event {
+    /// The end: the answer, or why there is none.
+    Over(Result<Answer, Broken>),
+    /// There is none yet, though the patience that the request came with is at its end.
+    Late,
+}
+
+/// What is told.
+#[derive(Debug)]
+enum Told {
+    Over(Result<Answer, Broken>),
+    /// The answer is late, and comes here.
+    Late(Receiver<Self>),
+}
+
+/// The side that waits. It is not polled any more once it has heard [`Event::Over`].
+#[derive(Debug)]
+pub(super) struct Reply(Receiver<Told>);
+
+/// The side that answers.
+#[derive(Debug)]
+pub(super) struct Answers(Sender<Told>);
+
+/// Both sides.
+pub(super) fn reply() -> (Answers, Reply) {
+    let (answers, reply) = channel();
+    (Answers(answers), Reply(reply))
+}
+
+impl Answers {
+    pub(super) fn answer(self, result: Result<Answer, Broken>) {
+        // Perhaps nobody waits any longer.
+        drop(self.0.send(Told::Over(result)));
+    }
+
+    pub(super) fn say_late(&mut self) {
+        let (next, reply) = channel();
+        let before = std::mem::replace(&mut self.0, next);
+        drop(before.send(Told::Late(reply)));
+    }
+
+    /// Whether nobody waits any longer.
+    pub(super) fn is_left(&self) -> bool {
+        self.0.is_closed()
+    }
+}
+
+impl Reply {
+    /// The end, however late.
+    pub(super) async fn over(mut self) -> Result<Answer, Broken> {
+        loop {
+            if let Event::Over(result) = (&mut self).await {
+                return result;
+            }
+        }
+    }
+}
+
+impl Future for &mut Reply {
+    type Output = Event;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Event> {
+        let Reply(reply) = &mut **self.get_mut();
+        let mut late = Poll::Pending;
+        loop {
+            match Pin::new(&mut *reply).poll(context) {
+                Poll::Pending => return late,
+                Poll::Ready(Ok(Told::Over(result))) => return Poll::Ready(Event::Over(result)),
+                Poll::Ready(Ok(Told::Late(next))) => {
+                    *reply = next;
+                    // Unless the answer is there by now.
+                    late = Poll::Ready(Event::Late);
+                }
+                // Only a runtime that ends drops who has not answered.
+                Poll::Ready(Err(_)) => {
+                    let why = "the client's runtime has ended".into();
+                    return Poll::Ready(Event::Over(Err(Broken::Silence(why))));
+                }
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    #[test]
+    fn who_waits_hears_that_it_takes_long_and_then_the_end() {
+        let mut context = Context::from_waker(Waker::noop());
+        let (mut answers, mut reply) = reply();
+        let mut poll = || Pin::new(&mut &mut reply).poll(&mut context);
+        assert!(poll().is_pending());
+        answers.say_late();
+        assert!(matches!(poll(), Poll::Ready(Event::Late)) && poll().is_pending());
+        assert!(!answers.is_left());
+        answers.answer(Ok(Answer::of(204)));
+        assert!(matches!(poll(), Poll::Ready(Event::Over(Ok(answer))) if answer.status == 204));
+    }
+
+    #[test]
+    fn each_side_hears_that_the_other_is_gone() {
+        let mut context = Context::from_waker(Waker::noop());
+        let (answers, mut left) = reply();
+        drop(answers);
+        let heard = Pin::new(&mut &mut left).poll(&mut context);
+        assert!(matches!(heard, Poll::Ready(Event::Over(Err(Broken::Silence(_))))));
+        let (answers, left) = reply();
+        drop(left);
+        assert!(answers.is_left());
+    }
+}

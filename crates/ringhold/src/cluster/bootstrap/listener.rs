@@ -1,0 +1,200 @@
+//! The peer listener of a process that is no node yet: who dials it is heard, and perhaps answered.
+
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
+use std::time::Duration;
+
+use mio::{Events, Poll};
+use ringhold_cluster::codec::{Decode, Encode};
+use ringhold_cluster::control_message::Control;
+use ringhold_node::membership::handshake::Secret;
+use ringhold_node::membership::peers::Dialler;
+
+use crate::clock::Clock;
+use crate::peer::connections::Connections;
+
+/// The most events taken from the kernel at once.
+const EVENTS_PER_TURN: usize = 64;
+/// How long it takes at most until the doorkeeper sees that it is over.
+const TURN_MAX: Duration = Duration::from_millis(10);
+
+/// What follows from a frame.
+pub(crate) enum Heard {
+    /// Nothing yet.
+    Nothing,
+    /// An answer, one frame.
+    Answer(Vec<u8>),
+    /// Its sender is sent away.
+    Closed,
+}
+
+/// The listener, with connections and a queue of events of its own.
+pub(crate) struct Foyer {
+    poll: Poll,
+    events: Events,
+    connections: Connections,
+    clock: Clock,
+}
+
+impl Foyer {
+    /// At this listener, for who knows the secret.
+    pub(crate) fn open(listener: &TcpListener, secret: &Secret) -> io::Result<Self> {
+        let poll = Poll::new()?;
+        let registry = poll.registry().try_clone()?;
+        let connections = Connections::new(listener.try_clone()?, registry, secret.clone())?;
+        let events = Events::with_capacity(EVENTS_PER_TURN);
+        Ok(Self { poll, events, connections, clock: Clock::start() })
+    }
+
+    /// Whether nobody is there.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.connections.is_empty()
+    }
+
+    /// Waits at most for `wait`, and has each frame that has come heard.
+    pub(crate) fn turn(
+        &mut self,
+        wait: Duration,
+        mut hear: impl FnMut(&[u8]) -> Heard,
+    ) -> io::Result<()> {
+        let wait = if self.connections.has_more() { Duration::ZERO } else { wait };
+        match self.poll.poll(&mut self.events, Some(wait)) {
+            Err(error) if error.kind() != io::ErrorKind::Interrupted => return Err(error),
+            _ => {}
+        }
+        let now = self.clock.now().instant;
+        self.events.iter().for_each(|event| self.connections.on_event(event));
+        self.connections.accept(now);
+        self.connections.tick(now);
+        let mut heard = Vec::new();
+        self.connections.read(|connection, frame| heard.push((connection, hear(frame))));
+        for (connection, heard) in heard {
+            match heard {
+                Heard::Nothing => {}
+                // Who does not take its answer asks again.
+                Heard::Answer(frame) => drop(self.connections.send(connection, frame)),
+                Heard::Closed => self.connections.close(connection),
+            }
+        }
+        self.connections.flush();
+        drop(self.connections.changes());
+        Ok(())
+    }
+}
+
+/// A thread that tells who asks for the map that this process is starting too. It ends with this value.
+#[derive(Debug)]
+pub(crate) struct Doorkeeper {
+    /// What this process drew to be told from others that start.
+    pub(crate) rank: u128,
+    said: Arc<Said>,
+    thread: Option<JoinHandle<()>>,
+}
+
+#[derive(Debug, Default)]
+struct Said {
+    is_candidate: AtomicBool,
+    is_over: AtomicBool,
+}
+
+impl Doorkeeper {
+    /// Begins to answer at `listener`. `rank`: see [`Control::Starting`].
+    pub(crate) fn start(
+        listener: &TcpListener,
+        (secret, rank): (&Secret, u128),
+    ) -> io::Result<Self> {
+        let mut foyer = Foyer::open(listener, secret)?;
+        let said = Arc::<Said>::default();
+        let told = Arc::clone(&said);
+        let thread = std::thread::Builder::new().name("doorkeeper".to_owned());
+        let thread = thread.spawn(move || {
+            let hear = |frame: &[u8]| match (Dialler::of_frame(frame), Control::from_bytes(frame)) {
+                (Dialler::Other, Ok(Control::MapAsk { .. })) => {
+                    let is_candidate = told.is_candidate.load(Ordering::SeqCst);
+                    Heard::Answer(Control::Starting { rank, is_candidate }.to_bytes())
+                }
+                (Dialler::Other, _) => Heard::Nothing,
+                (Dialler::Caller(_) | Dialler::Bereaved, _) => Heard::Closed,
+            };
+            let mut is_open = true;
+            while is_open && !told.is_over.load(Ordering::Relaxed) {
+                is_open = foyer.turn(TURN_MAX, hear).is_ok();
+            }
+        })?;
+        Ok(Self { rank, said, thread: Some(thread) })
+    }
+
+    /// Says from now on whether this process is about to found the cluster.
+    pub(crate) fn set_candidate(&self, is_candidate: bool) {
+        self.said.is_candidate.store(is_candidate, Ordering::SeqCst);
+    }
+}
+
+impl Drop for Doorkeeper {
+    fn drop(&mut self) {
+        self.said.is_over.store(true, Ordering::Relaxed);
+        drop(self.thread.take().map(JoinHandle::join));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{Read as _, Write as _};
+    use std::net::TcpStream;
+    use std::sync::mpsc::sync_channel;
+
+    use ringhold_node::membership::handshake::{Handshake, Step};
+
+    use super::*;
+
+    #[test]
+    fn who_says_something_and_leaves_is_heard_and_gone() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+        listener.set_nonblocking(true).expect("it is a socket");
+        let address = listener.local_addr().expect("it listens");
+        let mut foyer = Foyer::open(&listener, &Secret::default()).expect("there are descriptors");
+        let (to_main, proved) = sync_channel(1);
+        let (go, to_go) = sync_channel(1);
+        let dialler = std::thread::Builder::new().spawn(move || {
+            let mut stream = TcpStream::connect(address).expect("it listens");
+            let mut handshake = Handshake::dialled(Secret::default(), [7; 32]);
+            let (mut input, mut scratch) = (Vec::new(), [0; 100]);
+            loop {
+                match handshake.step(&mut input).expect("the secret is the same") {
+                    Step::Wait => {
+                        let len = stream.read(&mut scratch).expect("it answers");
+                        input.extend_from_slice(&scratch[..len]);
+                    }
+                    Step::Send(bytes) => stream.write_all(&bytes).expect("it reads"),
+                    Step::Done(_) => break,
+                }
+            }
+            to_main.send(()).expect("it waits");
+            to_go.recv().expect("it comes");
+            stream.write_all(&[1, 0, 0, 0, 9]).expect("it reads");
+        });
+        let dialler = dialler.expect("there are threads");
+        while proved.try_recv().is_err() {
+            foyer.turn(TURN_MAX, |_| Heard::Nothing).expect("it is open");
+        }
+        // The frame and the end are there before the next look.
+        go.send(()).expect("it waits");
+        dialler.join().expect("it does not panic");
+        let mut heard = Vec::new();
+        for _ in 0..1000 {
+            let hear = |frame: &[u8]| {
+                heard.extend_from_slice(frame);
+                Heard::Nothing
+            };
+            foyer.turn(TURN_MAX, hear).expect("it is open");
+            if foyer.is_empty() {
+                break;
+            }
+        }
+        assert!(foyer.is_empty(), "it was told of the end");
+        assert_eq!(heard, [9]);
+    }
+}

@@ -1,0 +1,21 @@
+//! Handlers of the HTTP API, one module per resource.
+
+pub(crate) mod balancer;
+pub(crate) mod batch;
+pub(crate) mod cluster;
+pub(crate) mod cluster_change;
+pub(crate) mod cluster_keys;
+pub(crate) mod events;
+pub(crate) mod fan_out;
+pub(crate) mod invalidations;
+pub(crate) mod keys;
+pub(crate) mod load;
+pub(crate) mod metrics;
+pub(crate) mod move_progress;
+pub(crate) mod namespaces;
+pub(crate) mod node;
+pub(crate) mod nodes;
+pub(crate) mod openapi;
+pub(crate) mod operations;
+pub(crate) mod pages;
+pub(crate) mod rebalance;

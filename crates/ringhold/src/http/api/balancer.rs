@@ -1,0 +1,301 @@
+//! The balancer over HTTP: what it decided, what it would do now, why, and when it may act.
+//!
+//! The metadata leader decides; any node tells. What was decided is in the map, and what would be is computed here as it is there, from the loads that
+//! all nodes tell.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use hyper::Method;
+use hyper::http::request::Parts;
+use ringhold_cluster::balancer::planner::Scales;
+use ringhold_cluster::balancer::report::LoadReport;
+use ringhold_cluster::balancer::{resting, waits_ms};
+use ringhold_cluster::codec::{Decode, Reader};
+use ringhold_cluster::leader::explain::{natural, reason};
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::balancing::{Cause, Decision, Level, Means, Mix, Tuning};
+use ringhold_cluster::map::command::Command;
+use ringhold_types::id::{Member, NodeId};
+use ringhold_types::slot::Slot;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::nodes::find;
+use crate::cluster::{amount, decision_json, level_number, words};
+use crate::http::routes::{Reply, State, json_reply};
+use crate::http::server::long_uri;
+use crate::http::server::upload::Upload;
+
+/// Settings of the balancer; what is missing stays.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct BalancerChange {
+    enabled: Option<bool>,
+    threshold: Option<f64>,
+    goal: Option<f64>,
+    hold_s: Option<u32>,
+    settle_s: Option<u32>,
+    cooldown_s: Option<u32>,
+    copies: Option<u32>,
+    bytes_per_s: Option<u64>,
+    busy: Option<f64>,
+    cpu: Option<u8>,
+    bytes: Option<u8>,
+    operations: Option<u8>,
+    spread_from: Option<u32>,
+    loan_ms: Option<u32>,
+}
+
+impl BalancerChange {
+    /// What the balancer is to be told; `None`: a number is none of these.
+    fn applied_to(&self, now: Tuning) -> Option<Tuning> {
+        let level = |told: Option<f64>, now: Level| match told {
+            None => Some(now),
+            Some(number) => {
+                let number = Duration::try_from_secs_f64(number).ok()?;
+                Level::try_from(number.as_millis()).ok()
+            }
+        };
+        let tuning = Tuning {
+            is_on: self.enabled.unwrap_or(now.is_on),
+            threshold: level(self.threshold, now.threshold)?,
+            goal: level(self.goal, now.goal)?,
+            hold_s: self.hold_s.unwrap_or(now.hold_s),
+            settle_s: self.settle_s.unwrap_or(now.settle_s),
+            cooldown_s: self.cooldown_s.unwrap_or(now.cooldown_s),
+            copies_max: self.copies.unwrap_or(now.copies_max),
+            rate: self.bytes_per_s.unwrap_or(now.rate),
+            busy_min: level(self.busy, now.busy_min)?,
+            mix: Mix {
+                cpu: self.cpu.unwrap_or(now.mix.cpu),
+                bytes: self.bytes.unwrap_or(now.mix.bytes),
+                operations: self.operations.unwrap_or(now.mix.operations),
+            },
+            spread_from: self.spread_from.unwrap_or(now.spread_from),
+            loan_ms: self.loan_ms.unwrap_or(now.loan_ms),
+        };
+        tuning.is_valid().then_some(tuning)
+    }
+}
+
+fn tuning_json(map: &Map) -> Value {
+    let tuning = map.balancing.tuning;
+    let mix = tuning.mix;
+    json!({
+        "enabled": tuning.is_on,
+        "threshold": level_number(tuning.threshold),
+        "goal": level_number(tuning.goal),
+        "hold_s": tuning.hold_s,
+        "settle_s": tuning.settle_s,
+        "cooldown_s": tuning.cooldown_s,
+        "copies": tuning.copies_max,
+        "bytes_per_s": tuning.rate,
+        "busy": level_number(tuning.busy_min),
+        "cpu": mix.cpu,
+        "bytes": mix.bytes,
+        "operations": mix.operations,
+        "spread_from": tuning.spread_from,
+        "loan_ms": tuning.loan_ms,
+        "placed_slots": map.balancing.overrides.iter().map(|of| of.slots.len()).sum::<usize>(),
+    })
+}
+
+/// What the balancer would see now.
+struct Seen {
+    scales: Scales,
+    /// What it would decide, if it began now.
+    decision: Decision,
+    /// Whether there is reason to begin.
+    is_due: bool,
+    /// For how many milliseconds it tries nothing more, since what it did about that of late has hardly helped.
+    waits_ms: u64,
+}
+
+impl State {
+    /// Answers what is asked of the balancer: `part` is the end of the path.
+    pub(crate) async fn balancer(&self, part: &str, parts: &Parts, body: Upload) -> Reply {
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let map = &view.map;
+        match part {
+            "" if parts.method == Method::PATCH => self.tune(map, parts, body).await,
+            _ if !matches!(parts.method, Method::GET | Method::HEAD) => {
+                self.not_allowed(long_uri::path(parts))
+            }
+            "" => json_reply(&tuning_json(map)),
+            "log" => {
+                let decisions = map.balancing.decisions.iter();
+                let told = decisions.map(|decision| decision_json(map, decision));
+                json_reply(&json!({ "decisions": told.collect::<Vec<_>>() }))
+            }
+            _ => {
+                let seen = match self.seen(map).await {
+                    Ok(seen) => seen,
+                    Err(why) => {
+                        let detail = format!("{why}: until it does, load moves nothing");
+                        return self.problem(503, "not-told", &detail);
+                    }
+                };
+                if part == "plan" {
+                    return json_reply(&self.plan_json(map, &seen).await);
+                }
+                self.why(map, &seen, long_uri::query(parts)).await
+            }
+        }
+    }
+
+    async fn tune(&self, map: &Map, parts: &Parts, body: Upload) -> Reply {
+        let example = r#"{\"enabled\":false}; it also knows threshold, goal, hold_s, settle_s, cooldown_s, copies, bytes_per_s, busy, cpu, bytes, operations, spread_from and loan_ms"#;
+        let change: BalancerChange = match self.sent(parts, body, example).await {
+            Ok(change) => change,
+            Err(reply) => return *reply,
+        };
+        let Some(tuning) = change.applied_to(map.balancing.tuning) else {
+            let detail = "goal is 1 to threshold, threshold at most 100, settle_s at least 1, no time is over a day, bytes_per_s is not 0, loan_ms 1 to 50, \
+                and one of cpu, bytes and operations is not";
+            return self.problem(400, "bad-setting", detail);
+        };
+        let is_done = |map: &Map| map.balancing.tuning == tuning;
+        if !self.decide(&Command::SetBalancer { tuning }, is_done).await {
+            return self.undecided();
+        }
+        let view = self.shared.board.view();
+        view.map_or_else(|| self.no_member(), |view| json_reply(&tuning_json(&view.map)))
+    }
+
+    /// Asks all nodes for their loads, and weighs them.
+    ///
+    /// # Errors
+    ///
+    /// Who does not tell its load, or one that cannot be.
+    async fn seen(&self, map: &Map) -> Result<Seen, String> {
+        let told = self.ask_all(&[b"CLUSTER", b"LOAD-REPORT"]).await;
+        let told = told.ok_or("one of the nodes does not tell its load")?;
+        let report = |bytes: &Vec<u8>| {
+            let mut reader = Reader::new(bytes);
+            let member = Member::decode(&mut reader).ok()?;
+            Some((member, LoadReport::decode(&mut reader).ok()?))
+        };
+        let reports: BTreeMap<Member, LoadReport> = told.iter().filter_map(report).collect();
+        let plausible = reports.iter().filter(|(_, report)| report.is_plausible());
+        let reports = plausible.map(|(member, report)| (*member, report)).collect();
+        let now_ms = self.now().unix().as_millis();
+        let scales = Scales::new(map, &reports, &resting(&map.balancing, now_ms));
+        let scales = scales.map_err(|node| {
+            let name = map.node(node).map_or("a node", |record| record.name.as_str());
+            format!("{name} does not tell its load, or one that cannot be")
+        })?;
+        let waits_ms = |cause| waits_ms(&map.balancing, cause, (scales.top(), now_ms));
+        // What the leader would go on with, or else what it waits for.
+        let first = scales.causes().min_by_key(|cause| waits_ms(*cause) > 0);
+        let next = (map.balancing.next(), now_ms);
+        let (decision, _) = scales.decide(first.unwrap_or(Cause::Load), next);
+        let (is_due, waits_ms) = (first.is_some(), waits_ms(decision.cause));
+        Ok(Seen { scales, decision, is_due, waits_ms })
+    }
+
+    async fn plan_json(&self, map: &Map, seen: &Seen) -> Value {
+        let name = |node: NodeId| map.node(node).map(|record| record.name.to_string());
+        let nodes = seen
+            .scales
+            .levels()
+            .map(|(node, level)| json!({ "node": name(node), "load": level_number(level) }));
+        json!({
+            "enabled": map.balancing.tuning.is_on,
+            "due": seen.is_due,
+            "imbalance": level_number(seen.scales.top()),
+            "nodes": nodes.collect::<Vec<_>>(),
+            "decision": decision_json(map, &seen.decision),
+            "why": self.state_words(map, seen).await,
+        })
+    }
+
+    /// Why the balancer does now what it does, or nothing.
+    async fn state_words(&self, map: &Map, seen: &Seen) -> String {
+        let tuning = map.balancing.tuning;
+        let is_measuring =
+            map.balancing.decisions.last().is_some_and(|last| last.outcome.is_none());
+        let from = level_number(tuning.threshold);
+        if !tuning.is_on {
+            "The balancer is paused.".to_owned()
+        } else if is_measuring {
+            "Slots were moved a moment ago, and are measured anew before more is decided."
+                .to_owned()
+        } else if !seen.is_due && !seen.scales.is_busy() {
+            "No node is busy enough for load to matter.".to_owned()
+        } else if !seen.is_due {
+            format!("Slots are moved when a node has {from:.2} times its share or more.")
+        } else if seen.decision.chosen.means == Means::Nothing {
+            let key = match seen.decision.heaviest {
+                Some(slot) => self.hottest_key(slot).await,
+                None => String::new(),
+            };
+            format!("{}{key}", words(map, &seen.decision))
+        } else if seen.waits_ms > 0 {
+            let left = seen.waits_ms.div_ceil(1000);
+            format!(
+                "What was done about it of late has hardly helped: it is tried again in {left} s, or when it gets worse."
+            )
+        } else {
+            let hold = tuning.hold_s;
+            format!("Slots are moved once that has lasted {hold} s.")
+        }
+    }
+
+    /// What to say of the key of a slot that is asked for most.
+    async fn hottest_key(&self, slot: Slot) -> String {
+        let told = self.ask_all(&[b"CLUSTER", b"HOT-KEYS", b"256"]).await.unwrap_or_default();
+        let mut rows = told.chunks_exact(6);
+        let key = rows.find_map(|row| (Slot::of_key(&row[3]) == slot).then(|| &row[3]));
+        key.map_or_else(String::new, |key| {
+            format!(" The key that is asked for most in it is {}.", key.escape_ascii())
+        })
+    }
+
+    /// Why a node has what it has, or a slot is where it is.
+    async fn why(&self, map: &Map, seen: &Seen, query: &str) -> Reply {
+        if let Some((node, record)) = query.strip_prefix("node=").and_then(|id| find(map, id)) {
+            let level = seen.scales.levels().find(|(of, _)| *of == node).map(|(_, level)| level);
+            let has = level.map_or_else(|| "no data".to_owned(), |it| amount(Cause::Load, it));
+            let why = format!("{} has {has}. {}", record.name, self.state_words(map, seen).await);
+            let about = map.balancing.decisions.iter().filter(|it| it.names(node));
+            return json_reply(&json!({
+                "node": record.name.as_str(),
+                "load": level.map(level_number),
+                "why": why,
+                "decisions": about.map(|it| decision_json(map, it)).collect::<Vec<_>>(),
+            }));
+        }
+        let slot = query.strip_prefix("slot=").and_then(|number| Slot::new(number.parse().ok()?));
+        let Some(slot) = slot else {
+            let detail = "say node=NAME of a node of this cluster, or slot=NUMBER from 0 to 16383";
+            return self.problem(400, "bad-parameter", detail);
+        };
+        let level = seen.scales.level_of(slot);
+        let about: Vec<&Decision> =
+            map.balancing.decisions.iter().filter(|it| it.has_moved(slot)).collect();
+        let primary = map.slot(slot).primary.and_then(|member| map.node(member.node));
+        let primary = primary.map(|record| record.name.to_string());
+        // The last one counts if it is the reason still.
+        let has_it = |it: &&&Decision| {
+            let to = it.shifts.iter().find(|shift| shift.slots.contains(slot)).map(|it| it.to);
+            map.slot(slot).isr.iter().any(|member| Some(member.node) == to)
+        };
+        let last = about.last().filter(has_it);
+        let moved = last.map(|last| format!("decision {}: {}", last.number, words(map, last)));
+        let moved = moved.unwrap_or_else(|| reason(map, slot, &natural(map, slot)));
+        let why = format!(
+            "Slot {} is on {}, and its requests are {:.3} of a node's share. Why it is there: {moved}",
+            slot.number(),
+            primary.as_deref().unwrap_or("no node"),
+            level_number(level),
+        );
+        json_reply(&json!({
+            "slot": slot.number(),
+            "node": primary,
+            "load": level_number(level),
+            "why": why,
+            "decisions": about.into_iter().map(|it| decision_json(map, it)).collect::<Vec<_>>(),
+        }))
+    }
+}

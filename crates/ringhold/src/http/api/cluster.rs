@@ -1,0 +1,308 @@
+//! The cluster over HTTP: the map as this node knows it, and where a key is.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use hyper::StatusCode;
+use hyper::header::{ETAG, HeaderValue, IF_NONE_MATCH};
+use hyper::http::request::Parts;
+use ringhold_cluster::leader::explain::{natural, reason};
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::health::SlotCounts;
+use ringhold_cluster::map::node::{Addresses, NodeRecord};
+use ringhold_cluster::map::{Config, Map};
+use ringhold_types::id::{Member, NodeId};
+use ringhold_types::slot::Slot;
+use ringhold_wire::http::decode::duration;
+use ringhold_wire::http::encode::{Comparison, names_version};
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::cluster::{Keepers, SlotsOf, settings_json, state_name};
+use crate::http::routes::{Reply, State, json_reply};
+use crate::http::server::long_uri;
+
+/// The longest wait for a newer map.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+/// How long it takes at most until who waits sees that the node stops.
+pub(crate) const WAIT_STEP: Duration = Duration::from_millis(500);
+/// How long a request waits for a decision of the cluster.
+const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
+/// After so long without one it is asked for again.
+const DECISION_REPEAT: Duration = Duration::from_secs(1);
+
+impl State {
+    /// The map; of a caller who knows it and waits, the next one.
+    pub(crate) async fn cluster(&self, parts: &Parts) -> Reply {
+        let Some(asked) = Asked::parse(long_uri::query(parts)) else {
+            let detail =
+                "the cluster knows slots=false, packed=true, and after=INDEX with wait=30s";
+            return self.problem(400, "bad-parameter", detail);
+        };
+        if let Some(after) = asked.after {
+            let over = Instant::now() + asked.wait;
+            // Whether there was one or not, the map is the answer. Who waits must not hold up a node that stops.
+            while !self.shared.node.process.is_draining.load(Relaxed) {
+                let step = over.min(Instant::now() + WAIT_STEP);
+                let newer = timeout_at(step, self.shared.board.await_newer(after)).await;
+                if newer.is_ok() || step == over {
+                    break;
+                }
+            }
+        }
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let idx = view.map.idx.0;
+        let is_known = parts
+            .headers
+            .get(IF_NONE_MATCH)
+            .is_some_and(|list| names_version(list.as_bytes(), idx, Comparison::Weak));
+        let mut reply = if is_known {
+            let mut reply = json_reply(&Value::Null);
+            *reply.body_mut() = String::new().into();
+            *reply.status_mut() = StatusCode::NOT_MODIFIED;
+            reply
+        } else {
+            {
+                let has_ranges = asked.has_slots && !asked.is_packed;
+                let mut json = map_json(&view.map, has_ranges, &self.shared.board.keepers());
+                if asked.is_packed {
+                    json["packed"] = packed(&view.map);
+                }
+                json_reply(&json)
+            }
+        };
+        if let Ok(tag) = HeaderValue::from_str(&format!("\"{idx}\"")) {
+            reply.headers_mut().insert(ETAG, tag);
+        }
+        reply
+    }
+
+    /// Has the cluster decide on a command, until the map that this node acts on is as `is_done` wants it. False: it is not
+    /// within [`DECISION_TIMEOUT`], and may yet be.
+    pub(crate) async fn decide(&self, command: &Command, is_done: impl Fn(&Map) -> bool) -> bool {
+        let decided = async {
+            loop {
+                self.shared.shards.post.operate(command.clone());
+                // Who led the metadata may have gone with the command.
+                if timeout(DECISION_REPEAT, self.shared.board.await_map(&is_done)).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        timeout(DECISION_TIMEOUT, decided).await.is_ok()
+    }
+
+    /// Has this node decide alone, when most voters of the cluster are gone for good.
+    pub(crate) async fn force_takeover(&self, parts: &Parts) -> Reply {
+        let board = &self.shared.board;
+        let Some(view) = board.view() else { return self.no_member() };
+        if board.keepers().is_led {
+            let detail =
+                "most voters of this cluster are there, and decide: nothing is to be forced";
+            return self.problem(409, "has-leader", detail);
+        }
+        let id = format!("{:032x}", view.map.cluster.0);
+        let query = long_uri::query(parts);
+        if !query.split('&').any(|pair| pair.strip_prefix("confirm=") == Some(&id)) {
+            let detail = format!(
+                "this node would decide alone for its cluster. What was acknowledged and is not on the nodes that it reaches is \
+                 lost, and if others are only out of reach, and go on, there are two clusters until they meet again, when theirs is \
+                 dropped: stop them first. To do it, say confirm={id}"
+            );
+            return self.problem(409, "not-confirmed", &detail);
+        }
+        let before = view.map.cluster_incarnation;
+        let is_done = |map: &Map| map.cluster_incarnation > before;
+        let decided = async {
+            loop {
+                self.shared.shards.post.take_over();
+                if timeout(DECISION_REPEAT, board.await_map(is_done)).await.is_ok() {
+                    return;
+                }
+            }
+        };
+        match timeout(DECISION_TIMEOUT, decided).await.ok().and_then(|()| board.view()) {
+            Some(view) => json_reply(&map_json(&view.map, false, &board.keepers())),
+            None => self.undecided(),
+        }
+    }
+
+    pub(crate) fn undecided(&self) -> Reply {
+        let detail = "the cluster has not decided on it in time and still may: most of its voters must be running; look at \
+            GET /v1/cluster, and ask again";
+        self.problem(503, "undecided", detail)
+    }
+
+    /// Who has a key, which is percent-encoded.
+    pub(crate) fn locate(&self, key: &str) -> Reply {
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let key: Vec<u8> = percent_encoding::percent_decode_str(key).collect();
+        let slot = Slot::of_key(&key);
+        let config = view.map.slot(slot);
+        let node = |member: Member| {
+            let record = view.map.node(member.node).filter(|_| view.map.is_alive(member))?;
+            Some(node_json(&view.map, member.node, record))
+        };
+        let natural = natural(&view.map, slot);
+        let names = natural.iter().filter_map(|member| view.map.node(member.node));
+        let names: Vec<&str> = names.map(|record| record.name.as_str()).collect();
+        let others = config.isr.iter().filter(|member| Some(**member) != config.primary);
+        json_reply(&json!({
+            "slot": slot.number(),
+            "index": view.map.idx.0,
+            "primary": config.primary.and_then(node),
+            "replicas": others.copied().filter_map(node).collect::<Vec<_>>(),
+            "natural": names,
+            "why": reason(&view.map, slot, &natural),
+        }))
+    }
+
+    pub(crate) fn no_member(&self) -> Reply {
+        self.problem(503, "joining", "this node is no member of a cluster yet: try again soon")
+    }
+}
+
+/// What is asked of the map.
+struct Asked {
+    has_slots: bool,
+    /// The slots are told for programs.
+    is_packed: bool,
+    /// A newer map than this is waited for.
+    after: Option<u64>,
+    wait: Duration,
+}
+
+impl Asked {
+    fn parse(query: &str) -> Option<Self> {
+        let mut asked =
+            Self { has_slots: true, is_packed: false, after: None, wait: Duration::ZERO };
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            match pair.split_once('=')? {
+                ("slots", text) => asked.has_slots = text.parse().ok()?,
+                ("packed", text) => asked.is_packed = text.parse().ok()?,
+                ("after", text) => asked.after = Some(text.parse().ok()?),
+                ("wait", text) => asked.wait = duration(text.as_bytes())?.min(WAIT_MAX),
+                _ => return None,
+            }
+        }
+        Some(asked)
+    }
+}
+
+fn map_json(map: &Map, has_slots: bool, keepers: &Keepers) -> Value {
+    let counts = SlotCounts::of(map);
+    let nodes: Vec<Value> = map.nodes().map(|(id, record)| node_json(map, id, record)).collect();
+    let mut json = json!({
+        "index": map.idx.0,
+        "id": format!("{:032x}", map.cluster.0),
+        "settings": settings_json(map),
+        "metadata": metadata_json(map, keepers),
+        "served": counts.served,
+        "replicated": counts.replicated,
+        "degraded": counts.degraded,
+        "moving": counts.moving,
+        "nodes": nodes,
+    });
+    if has_slots {
+        json["slots"] = ranges(map).into();
+    }
+    json
+}
+
+/// Who keeps the map: while a voter is missing, the next death may leave the cluster without a majority.
+fn metadata_json(map: &Map, keepers: &Keepers) -> Value {
+    let voters = keepers.live_voters(map);
+    json!({
+        "leader": keepers.leader.map(|member| member.node.0),
+        "voters": voters.map(|nodes| nodes.iter().map(|node| node.0).collect::<Vec<_>>()),
+        "missing_voters": keepers.missing_voters(map),
+    })
+}
+
+pub(crate) fn node_json(map: &Map, id: NodeId, record: &NodeRecord) -> Value {
+    let announced = &record.announced;
+    let texts = |addresses: &Addresses| -> Vec<String> {
+        addresses.0.iter().map(ToString::to_string).collect()
+    };
+    let slots = SlotsOf::count(map, record.member(id));
+    json!({
+        "id": id.0,
+        "name": record.name.as_str(),
+        "incarnation": record.incarnation.0,
+        "alive": record.is_alive,
+        "state": state_name(record),
+        "weight": f64::from(announced.weight.hundredths()) / 100.0,
+        "zone": &*announced.zone,
+        "memory_bytes": announced.memory,
+        "peer": texts(&announced.peer),
+        "http": texts(&announced.http),
+        "resp": texts(&announced.resp),
+        "resp_cluster": texts(&announced.resp_cluster),
+        "primaries": slots.primaries,
+        "copies": slots.copies,
+    })
+}
+
+/// The slots, each run of neighbours that the same nodes have as one.
+fn ranges(map: &Map) -> Vec<Value> {
+    let mut ranges = Vec::new();
+    let mut slots = Slot::all().peekable();
+    while let Some(first) = slots.next() {
+        let config = map.slot(first);
+        let mut last = first;
+        while let Some(next) = slots.next_if(|slot| has_same_owners(map.slot(*slot), config)) {
+            last = next;
+        }
+        let primary = config.primary.filter(|primary| map.is_alive(*primary));
+        let replicas = config.isr.iter().filter(|member| Some(**member) != config.primary);
+        let mut range = json!({
+            "first": first.number(),
+            "last": last.number(),
+            "primary": primary.map(|member| member.node.0),
+            "replicas": replicas.map(|member| member.node.0).collect::<Vec<_>>(),
+            "generation": config.generation.0,
+        });
+        if !config.filling.is_empty() {
+            let filling = config.filling.iter().map(|filling| filling.member.node.0);
+            range["filling"] = filling.collect::<Vec<_>>().into();
+        }
+        ranges.push(range);
+    }
+    ranges
+}
+
+/// The owners of all slots in a form that stays small however they are mixed: each list of owners once, the live primary first (null: there is none), and for each slot the number of
+/// its list, 16 bits, the higher byte first, all in base64.
+fn packed(map: &Map) -> Value {
+    let mut groups: Vec<Vec<Option<u32>>> = Vec::new();
+    let mut numbers: BTreeMap<Vec<Option<u32>>, u16> = BTreeMap::new();
+    let mut slots = Vec::new();
+    for slot in Slot::all() {
+        let config = map.slot(slot);
+        let backups = config.isr.iter().filter(|member| Some(**member) != config.primary);
+        let primary = config.primary.filter(|primary| map.is_alive(*primary));
+        let owners = std::iter::once(primary.map(|member| member.node.0))
+            .chain(backups.map(|member| Some(member.node.0)))
+            .collect::<Vec<_>>();
+        let next = u16::try_from(groups.len()).expect("there are fewer lists than slots");
+        let number = *numbers.entry(owners).or_insert_with_key(|owners| {
+            groups.push(owners.clone());
+            next
+        });
+        slots.extend(number.to_be_bytes());
+    }
+    json!({ "owners": groups, "slots": STANDARD.encode(slots) })
+}
+
+fn has_same_owners(one: &Config, other: &Config) -> bool {
+    let filling = |config: &Config| -> Vec<Member> {
+        config.filling.iter().map(|filling| filling.member).collect()
+    };
+    one.primary == other.primary
+        && one.generation == other.generation
+        && one.isr == other.isr
+        && filling(one) == filling(other)
+}

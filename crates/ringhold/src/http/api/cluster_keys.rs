@@ -1,0 +1,117 @@
+//! Lists and deletions over the whole cluster: commands of this node's own, which all members execute.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_node::commands::http::not_served;
+use ringhold_node::commands::keyspace::Place;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::SLOTS;
+use ringhold_wire::resp::reply::{Decoder, Item, Limits};
+
+use super::keys::Asked;
+use super::operations::Operation;
+use crate::http::routes::{Reply, State};
+
+/// Replies of our own commands.
+const LIMITS: Limits = Limits { bulk_len_max: usize::MAX / 2, elements_max: usize::MAX / 4 };
+/// The keys that one step of a deletion looks at.
+const STEP_KEYS: u64 = 1000;
+
+impl State {
+    /// The keys of a page, and where the next begins; `None`: some slots are not served now.
+    pub(crate) async fn page_of_all(
+        &self,
+        namespace: NamespaceId,
+        asked: &Asked,
+    ) -> Option<(Vec<Vec<u8>>, Option<Place>)> {
+        let from = Place::of_cursor(asked.cursor)?;
+        let found = self.scan(namespace, (from, &asked.prefix), asked.limit).await?;
+        let (mut keys, mut next) = found;
+        let seed = self.shared.node.hash_seed;
+        keys.sort_by_cached_key(|key| Place::of_key(key, seed));
+        let limit = usize::try_from(asked.limit).unwrap_or(usize::MAX);
+        if let Some(key) = keys.get(limit) {
+            // Keys of equal place are listed together, or one of them would be missed.
+            let place = Place::of_key(key, seed);
+            let end = keys.partition_point(|key| Place::of_key(key, seed) < place);
+            if end > 0 {
+                keys.truncate(end);
+                next = Some(place);
+            }
+        }
+        Some((keys, next))
+    }
+
+    /// Keys with a prefix from a place on, and where to go on.
+    async fn scan(
+        &self,
+        namespace: NamespaceId,
+        (from, prefix): (Place, &[u8]),
+        count: u64,
+    ) -> Option<(Vec<Vec<u8>>, Option<Place>)> {
+        let (cursor, count) = (from.cursor().to_string(), count.to_string());
+        let pattern = pattern_of(prefix);
+        let words =
+            [&b"SCAN"[..], cursor.as_bytes(), b"MATCH", &pattern, b"COUNT", count.as_bytes()];
+        let reply = self.command(namespace, &words).await;
+        let reply = Decoder::new(LIMITS).decode(&reply).ok().flatten()?;
+        let mut items = reply.items();
+        let (Some(Item::Array(2)), Some(Item::Bulk(cursor))) = (items.next(), items.next()) else {
+            return None;
+        };
+        let cursor: u64 = std::str::from_utf8(cursor).ok()?.parse().ok()?;
+        let keys = items
+            .filter_map(|item| if let Item::Bulk(key) = item { Some(key.to_vec()) } else { None });
+        Some((keys.collect(), Place::of_cursor(cursor).filter(|place| *place != Place::START)))
+    }
+
+    pub(crate) fn not_served(&self) -> Reply {
+        let refusal = not_served();
+        self.problem(refusal.status, refusal.code, refusal.detail)
+    }
+
+    /// Deletes until nothing is left or nobody wants it.
+    pub(crate) async fn clear_all(
+        self: Arc<Self>,
+        operation: Arc<Operation>,
+        (namespace, prefix): (NamespaceId, Vec<u8>),
+    ) {
+        let mut place = Some(Place::START);
+        while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
+            let page = self.scan(namespace, (from, &prefix), STEP_KEYS).await;
+            let Some((keys, next)) = page else {
+                // Some slots are not served at the moment.
+                tokio::task::yield_now().await;
+                continue;
+            };
+            if !keys.is_empty() {
+                let mut words = vec![&b"UNLINK"[..]];
+                words.extend(keys.iter().map(Vec::as_slice));
+                let reply = self.command(namespace, &words).await;
+                let Ok(Some(reply)) = Decoder::new(LIMITS).decode(&reply) else { continue };
+                let Item::Integer(deleted) = reply.head else { continue };
+                operation.deleted.fetch_add(u64::try_from(deleted).unwrap_or(0), Relaxed);
+            }
+            operation.slots_done.store(next.map_or(SLOTS, |next| next.slot.number()), Relaxed);
+            place = next;
+        }
+        if place.is_none() {
+            operation.complete();
+        }
+        operation.end(self.now());
+    }
+}
+
+/// The pattern of the keys that begin with `prefix`.
+fn pattern_of(prefix: &[u8]) -> Vec<u8> {
+    let mut pattern = Vec::with_capacity(prefix.len() + 1);
+    for &byte in prefix {
+        if b"*?[]\\^".contains(&byte) {
+            pattern.push(b'\\');
+        }
+        pattern.push(byte);
+    }
+    pattern.push(b'*');
+    pattern
+}

@@ -1,0 +1,35 @@
+//! `GET /v1/changes`: what was changed lately, for clients that keep values.
+
+use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
+use hyper::http::request::Parts;
+use ringhold_cluster::codec::Encode as _;
+
+use crate::http::routes::{Reply, State};
+use crate::http::server::body::Answer;
+use crate::http::server::long_uri;
+
+impl State {
+    /// Answers a client who names the question before, if there was one.
+    pub(crate) fn changes(&self, parts: &Parts) -> Reply {
+        let since = match long_uri::query(parts) {
+            "" => None,
+            query => match query.strip_prefix("since=").and_then(|text| text.parse().ok()) {
+                Some(since) => Some(since),
+                None => {
+                    let detail = "changes know since=, with what the answer before was named";
+                    return self.problem(400, "bad-parameter", detail);
+                }
+            },
+        };
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let here = (&self.shared.shards, view.map.cluster);
+        let news = self.questions.answer(here, since, self.local.now());
+        let mut body = Answer::default();
+        body.push(news.to_bytes());
+        let mut reply = Reply::new(body);
+        let headers = reply.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/octet-stream"));
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        reply
+    }
+}

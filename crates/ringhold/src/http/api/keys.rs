@@ -1,0 +1,315 @@
+//! Requests on keys, on many keys, and on those who wait for one.
+
+use std::future::{pending, poll_fn};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::{Poll, Waker};
+use std::time::Duration;
+
+use hyper::header::{HeaderName, HeaderValue, LOCATION};
+use hyper::http::request::Parts;
+use hyper::{Method, StatusCode};
+use ringhold_node::commands::keyspace::{Place, walk};
+use ringhold_node::shard::Key;
+use ringhold_node::shard::access::{Access, Cells as _};
+use ringhold_store::entry::Decision;
+use ringhold_types::id::NamespaceId;
+use ringhold_types::slot::{SLOTS, Slot};
+use ringhold_wire::http::decode::prefers_wait;
+use ringhold_wire::http::routes::{Resource, resource};
+use serde_json::json;
+
+use super::operations::{Operation, Subject};
+use crate::clock::Clock;
+use crate::http::json::bytes_json;
+use crate::http::routes::{Reply, State, json_reply};
+use crate::http::server::long_uri;
+use crate::http::server::read_body::Received;
+use crate::http::server::upload::Upload;
+use crate::shared::Shared;
+
+/// The keys on a page of a list: when nothing is said, and at most.
+const PAGE_KEYS: u64 = 100;
+const PAGE_KEYS_MAX: u64 = 1000;
+/// The most entries that are looked at for one page, or in one step of a deletion.
+const WALK_MAX: u64 = 10_000;
+/// The slots that are cleared in one step.
+const SLOTS_PER_STEP: u16 = 256;
+/// How long a deletion is waited for before it is answered as going on.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// The longest that a caller can wait for another's fill.
+const WAIT_MAX: Duration = Duration::from_secs(60);
+const FILL_LEASE: &str = ":fill-lease";
+/// How often a key is asked for whose fill lease another member has.
+const ASK_AGAIN_EVERY: Duration = Duration::from_millis(20);
+
+impl State {
+    /// A request on a key: received, then served as a worker would.
+    pub(crate) async fn key(&self, parts: &Parts, body: Upload) -> Reply {
+        // Before a byte of the body is taken, which takes memory from others.
+        if let Some(refusal) = self.refused(parts, false) {
+            return refusal;
+        }
+        let most = self.shared.node.geometry.value_len_max;
+        let reply = match self.receive(parts, body, most).await {
+            Ok(Received::Bytes(body)) => self.serve_key(parts, &body.bytes).await,
+            Ok(Received::Pages(body)) => {
+                let served = self.serve_received(parts, body).await;
+                self.or_internal(served)
+            }
+            Err(error) => {
+                let detail = "the body is over this node's limit for values (--max-value)";
+                return self.not_gathered(error, "value-too-large", detail);
+            }
+        };
+        match wait_of(parts) {
+            Some(wait) if reply.status() == StatusCode::ACCEPTED => {
+                self.wait_for_fill(parts, wait, reply).await
+            }
+            _ => reply,
+        }
+    }
+
+    async fn serve_key(&self, parts: &Parts, body: &[u8]) -> Reply {
+        let served = self.serve(parts, body).await;
+        self.or_internal(served)
+    }
+
+    fn or_internal(&self, served: Option<Reply>) -> Reply {
+        served.unwrap_or_else(|| self.problem(500, "internal", "the answer could not be read"))
+    }
+
+    /// Asks again when the key's lease has ended, until there is another answer than `reply` or `wait` is over.
+    async fn wait_for_fill(&self, parts: &Parts, wait: Duration, mut reply: Reply) -> Reply {
+        let Some(Resource::Key { namespace, key }) = resource(long_uri::path(parts)) else {
+            return reply;
+        };
+        let bytes: Vec<u8> =
+            percent_encoding::percent_decode_str(key.strip_suffix(FILL_LEASE).unwrap_or(key))
+                .collect();
+        let Some((namespace, _)) = self.named(namespace) else {
+            return reply;
+        };
+        let at = self.shared.node.hash_seed.key(&bytes);
+        let key = Key { namespace, bytes: &bytes, at };
+        let shard = self.shared.shards.shard_of(at.slot);
+        let end_of =
+            |waker: &Waker| self.shared.shards.write(shard).await_lease(key, self.now(), waker);
+        let over = tokio::time::Instant::now() + wait;
+        while reply.status() == StatusCode::ACCEPTED && tokio::time::Instant::now() < over {
+            let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
+            if !self.shared.shards.read(shard).is_ours(at.slot) {
+                // The lease is another member's, who tells nobody of its end.
+                drop(tokio::time::timeout(ASK_AGAIN_EVERY, pending::<()>()).await);
+            } else if let Some(again) = end_of(&waker) {
+                let lease = again.remaining(self.now().unix()) + Duration::from_millis(1);
+                let until = over.min(tokio::time::Instant::now() + lease);
+                let ended = poll_fn(|context| match end_of(context.waker()) {
+                    Some(_) => Poll::Pending,
+                    None => Poll::Ready(()),
+                });
+                // That the time is over says as much as that the lease has ended: ask again.
+                drop(tokio::time::timeout_at(until, ended).await);
+            }
+            reply = self.serve_key(parts, &[]).await;
+        }
+        let name = HeaderName::from_static("cache-status");
+        let status = reply.headers().get(&name).and_then(|status| status.to_str().ok());
+        if reply.status() == StatusCode::OK
+            && let Some(status) = status
+            && let Ok(status) = HeaderValue::from_str(&format!("{status}; collapsed"))
+        {
+            reply.headers_mut().insert(name, status);
+        }
+        reply
+    }
+
+    /// A page of the keys of a namespace.
+    pub(crate) async fn list(&self, namespace: NamespaceId, parts: &Parts) -> Reply {
+        let Ok(asked) = Asked::parse(long_uri::query(parts)) else {
+            return self.problem(
+                400,
+                "bad-parameter",
+                "a list knows prefix=, cursor= and limit=1..1000",
+            );
+        };
+        let Some(from) = Place::of_cursor(asked.cursor) else {
+            return self.problem(400, "bad-cursor", "a cursor is the next of the page before");
+        };
+        if self.shared.shards.is_routed() {
+            return match self.page_of_all(namespace, &asked).await {
+                Some((keys, next)) => page(&keys, next),
+                None => self.not_served(),
+            };
+        }
+        let mut access = Access::each(&self.shared.shards);
+        let mut keys = Vec::new();
+        let next = walk(&mut access, namespace, from, WALK_MAX, self.now(), |entry| {
+            if entry.key().starts_with(&asked.prefix) {
+                keys.push(entry.key().to_vec());
+            }
+            keys.len() as u64 >= asked.limit
+        });
+        page(&keys, next)
+    }
+
+    /// Deletes all keys of a namespace, or those with a prefix; in steps, so that others are served meanwhile.
+    pub(crate) async fn clear(
+        self: &Arc<Self>,
+        namespace: (NamespaceId, String),
+        parts: &Parts,
+    ) -> Reply {
+        let query = long_uri::query(parts);
+        let asked =
+            Asked::parse(query).ok().filter(|asked| asked.is_all || !asked.prefix.is_empty());
+        let Some(asked) = asked else {
+            return self.problem(400, "nothing-named", "say prefix=… or all=true");
+        };
+        let (id, name) = namespace;
+        let subject = Subject::Keys { namespace: name, prefix: asked.prefix.clone() };
+        let Some(operation) = self.operations.begin(subject, self.now()) else {
+            return self.problem(503, "too-many-operations", "wait for one of those that go on");
+        };
+        let task = if self.shared.shards.is_routed() {
+            tokio::spawn(Arc::clone(self).clear_all(Arc::clone(&operation), (id, asked.prefix)))
+        } else {
+            let shared = Arc::clone(&self.shared);
+            let keys = (id, asked.prefix);
+            tokio::spawn(clear_in_steps(shared, Arc::clone(&operation), keys, self.clock()))
+        };
+        let is_async =
+            parts.headers.get_all("prefer").iter().any(|preference| {
+                preference.to_str().is_ok_and(|text| text.contains("respond-async"))
+            });
+        let has_ended = !is_async && tokio::time::timeout(PATIENCE, task).await.is_ok();
+        let mut reply = json_reply(&operation.json(self.now()));
+        if !has_ended {
+            *reply.status_mut() = StatusCode::ACCEPTED;
+            if let Ok(location) = HeaderValue::from_str(&operation.location()) {
+                reply.headers_mut().insert(LOCATION, location);
+            }
+        }
+        reply
+    }
+}
+
+/// A page of a list, and where the next begins.
+fn page(keys: &[Vec<u8>], next: Option<Place>) -> Reply {
+    let keys: Vec<_> = keys.iter().map(|key| bytes_json("key", key)).collect();
+    let next = next.map(|place| place.cursor().to_string());
+    json_reply(&json!({ "keys": keys, "next": next }))
+}
+
+/// How long a request would wait for another caller's fill.
+fn wait_of(parts: &Parts) -> Option<Duration> {
+    let is_lease = parts.method == Method::POST && long_uri::path(parts).ends_with(FILL_LEASE);
+    let preferences = parts.headers.get_all("prefer");
+    let wait = preferences.iter().find_map(|preference| prefers_wait(preference.as_bytes()));
+    is_lease.then_some(wait).flatten().map(|secs| Duration::from_secs(secs).min(WAIT_MAX))
+}
+
+/// Deletes until nothing is left or nobody wants it. `clock` is not a fresh one: that might be ahead of the workers', and
+/// what still lives for them would be passed over as dead.
+async fn clear_in_steps(
+    shared: Arc<Shared>,
+    operation: Arc<Operation>,
+    (namespace, prefix): (NamespaceId, Vec<u8>),
+    mut clock: Clock,
+) {
+    let mut place = Some(Place::START);
+    while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
+        let (next, deleted) = if prefix.is_empty() {
+            clear_slots(&shared, namespace, from, &mut clock)
+        } else {
+            delete_some(&shared, (namespace, &prefix), from, &mut clock)
+        };
+        operation.deleted.fetch_add(deleted, Relaxed);
+        operation.slots_done.store(next.map_or(SLOTS, |next| next.slot.number()), Relaxed);
+        place = next;
+        tokio::task::yield_now().await;
+    }
+    if place.is_none() {
+        operation.complete();
+    }
+    operation.end(clock.now());
+}
+
+/// One step of clearing all slots; where the next begins, and how many entries went.
+fn clear_slots(
+    shared: &Shared,
+    namespace: NamespaceId,
+    from: Place,
+    clock: &mut Clock,
+) -> (Option<Place>, u64) {
+    let cells = &shared.shards;
+    let mut deleted = 0;
+    let end = from.slot.number().saturating_add(SLOTS_PER_STEP);
+    for slot in (from.slot.number()..end).filter_map(Slot::new) {
+        let mut cell = cells.write(cells.shard_of(slot));
+        let count = cell.shard().slot_stats(namespace, slot).entries;
+        if cell.is_used(namespace, slot) {
+            deleted += count;
+            cell.clear(namespace, slot, clock.now());
+        }
+    }
+    (Slot::new(end).map(|slot| Place { slot, fragment: 0 }), deleted)
+}
+
+/// One step of deleting the keys with a prefix; where the next begins, and how many entries went.
+fn delete_some(
+    shared: &Shared,
+    (namespace, prefix): (NamespaceId, &[u8]),
+    from: Place,
+    clock: &mut Clock,
+) -> (Option<Place>, u64) {
+    let (now, mut access) = (clock.now(), Access::each(&shared.shards));
+    let (mut found, mut deleted) = (Vec::new(), 0);
+    let next = walk(&mut access, namespace, from, WALK_MAX, now, |entry| {
+        if entry.key().starts_with(prefix) {
+            found.push(entry.key().to_vec());
+        }
+        false
+    });
+    for bytes in &found {
+        let key = Key { namespace, bytes, at: shared.node.hash_seed.key(bytes) };
+        let outcome = access.write(key.at.slot, |cell, _| {
+            cell.update(key, now, |old| {
+                deleted += u64::from(old.is_some());
+                Decision::Delete
+            })
+        });
+        debug_assert!(outcome.is_ok(), "deleting needs no room");
+    }
+    (next, deleted)
+}
+
+/// What a list or a deletion is asked for.
+pub(crate) struct Asked {
+    pub(crate) prefix: Vec<u8>,
+    pub(crate) cursor: u64,
+    pub(crate) limit: u64,
+    is_all: bool,
+}
+
+impl Asked {
+    fn parse(query: &str) -> Result<Self, ()> {
+        let mut asked = Self { prefix: Vec::new(), cursor: 0, limit: PAGE_KEYS, is_all: false };
+        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+            match pair.split_once('=').ok_or(())? {
+                ("prefix", text) => {
+                    asked.prefix = percent_encoding::percent_decode_str(text).collect();
+                }
+                ("cursor", text) => asked.cursor = text.parse().map_err(drop)?,
+                ("limit", text) => {
+                    asked.limit = text.parse().map_err(drop)?;
+                    if !(1..=PAGE_KEYS_MAX).contains(&asked.limit) {
+                        return Err(());
+                    }
+                }
+                ("all", "true") => asked.is_all = true,
+                _ => return Err(()),
+            }
+        }
+        Ok(asked)
+    }
+}

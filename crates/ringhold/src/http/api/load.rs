@@ -1,0 +1,232 @@
+//! `GET /v1/cluster/load`: what the requests on each node and slot cost. Every node measures its own and tells it when it is asked.
+
+use std::collections::BTreeMap;
+
+use hyper::http::request::Parts;
+use ringhold_node::commands::load_text;
+use ringhold_node::load::{Amounts, HotKey, MEASURES, Measure, WINDOWS};
+use ringhold_node::shard::access::Access;
+use ringhold_types::slot::{SLOTS, Slot};
+use serde_json::{Value, json};
+
+use crate::http::json::bytes_json;
+use crate::http::routes::{Reply, State, json_reply};
+use crate::http::server::long_uri;
+
+/// Of each node so many slots are told, unless it is said.
+const SLOTS_TOLD: usize = 20;
+/// So many keys are told, unless it is said, and at most.
+const KEYS_TOLD: usize = 20;
+const KEYS_TOLD_MAX: usize = 256;
+
+/// A line of what a node tells.
+struct Told<'a> {
+    /// `-`: the sums.
+    slot: &'a str,
+    entries: u64,
+    bytes: u64,
+    rates: [Amounts; WINDOWS.len()],
+}
+
+impl<'a> Told<'a> {
+    fn parse(line: &'a str) -> Option<Self> {
+        let mut words = line.split(' ');
+        let (slot, entries, bytes) =
+            (words.next()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        let mut rates = [[0.0; MEASURES]; WINDOWS.len()];
+        for rate in rates.iter_mut().flatten() {
+            *rate = words.next()?.parse().ok()?;
+        }
+        Some(Self { slot, entries, bytes, rates })
+    }
+
+    fn json(&self) -> Value {
+        let mut json = rates_json(&self.rates[0]);
+        json["entries"] = self.entries.into();
+        json["bytes"] = self.bytes.into();
+        json["long"] = rates_json(&self.rates[1]);
+        json
+    }
+
+    fn cpu(&self) -> f64 {
+        cores(&self.rates[0])
+    }
+}
+
+/// Processor time a second, in cores.
+fn cores(rates: &Amounts) -> f64 {
+    rates[Measure::CpuNanos as usize] / 1e9
+}
+
+fn rates_json(rates: &Amounts) -> Value {
+    let rate = |measure: Measure| (rates[measure as usize] * 10.0).round() / 10.0;
+    json!({
+        "reads_per_s": rate(Measure::Reads),
+        "writes_per_s": rate(Measure::Writes),
+        "misses_per_s": rate(Measure::Misses),
+        "elsewhere_per_s": rate(Measure::Elsewhere),
+        "bytes_in_per_s": rate(Measure::BytesIn),
+        "bytes_out_per_s": rate(Measure::BytesOut),
+        "cpu": (cores(rates) * 1e5).round() / 1e5,
+    })
+}
+
+impl State {
+    /// Answers what all nodes tell.
+    pub(crate) async fn load(&self, is_by_key: bool, parts: &Parts) -> Reply {
+        if is_by_key {
+            return self.hot_keys(parts).await;
+        }
+        let Some(count) = count_of(parts, "slots", (SLOTS_TOLD, usize::from(SLOTS))) else {
+            return self.problem(400, "bad-parameter", "the load knows slots=0 to slots=16384");
+        };
+        let words: [&[u8]; 3] = [b"CLUSTER", b"SLOT-LOAD", &count.to_string().into_bytes()];
+        let told = self.ask_all(&words).await.unwrap_or_default();
+        let mut texts: Vec<String> =
+            told.into_iter().filter_map(|text| String::from_utf8(text).ok()).collect();
+        if texts.is_empty() {
+            // One of them does not answer. This node knows its own.
+            let access = Access::each(&self.shared.shards);
+            texts.push(load_text(&access, (&self.shared.node, self.now()), count));
+        }
+        json_reply(&self.load_json(&texts))
+    }
+
+    /// Answers which keys are asked for most, of all nodes together.
+    async fn hot_keys(&self, parts: &Parts) -> Reply {
+        let Some(count) = count_of(parts, "limit", (KEYS_TOLD, KEYS_TOLD_MAX)) else {
+            return self.problem(400, "bad-parameter", "hot keys know limit=0 to limit=256");
+        };
+        // A key that is spread is asked for at each node, and may be one of the first of all only together.
+        let most = KEYS_TOLD_MAX.to_string().into_bytes();
+        let told = self.ask_all(&[b"CLUSTER", b"HOT-KEYS", &most]).await;
+        let keys = told.map_or_else(|| self.own_hot_keys(), |told| told_keys(&told));
+        let [by_requests, by_bytes] = keys.map(|keys| {
+            let mut keys: Vec<(Name, [f64; 2])> = keys.into_iter().collect();
+            keys.sort_by(|(_, [one, _]), (_, [other, _])| other.total_cmp(one));
+            let first = keys.iter().take(count);
+            first.map(|(name, rates)| self.key_json(name, *rates)).collect::<Vec<_>>()
+        });
+        json_reply(&json!({ "requests": by_requests, "bytes": by_bytes }))
+    }
+
+    /// What this node knows by itself, when others do not answer.
+    fn own_hot_keys(&self) -> [Keys; 2] {
+        let node = &self.shared.node;
+        let namespaces = node.namespaces.all();
+        let named = |row: HotKey| {
+            let name = namespaces.iter().find(|namespace| namespace.id == row.namespace);
+            let name = name.map_or_else(String::new, |namespace| namespace.name.to_string());
+            ((name, row.key.into_vec()), [row.rate, row.error])
+        };
+        let rows = node.load.hot_keys(self.now().instant, KEYS_TOLD_MAX);
+        rows.map(|rows| rows.into_iter().map(named).collect())
+    }
+
+    fn key_json(&self, (namespace, key): &Name, [rate, error]: [f64; 2]) -> Value {
+        let view = self.shared.board.view();
+        let primary = view.as_ref().and_then(|view| view.map.slot(Slot::of_key(key)).primary);
+        let record = view.as_ref().and_then(|view| view.map.node(primary?.node));
+        let mut json = bytes_json("key", key);
+        json["namespace"] = namespace.as_str().into();
+        json["node"] = record.map_or(&*self.shared.node.name, |it| it.name.as_str()).into();
+        json["per_s"] = ((rate * 10.0).round() / 10.0).into();
+        json["error_per_s"] = ((error * 10.0).round() / 10.0).into();
+        json
+    }
+
+    /// One object of what each node tells in lines: its name, the sums, and a line for each slot.
+    fn load_json(&self, texts: &[String]) -> Value {
+        let view = self.shared.board.view();
+        let holders = view.iter().flat_map(|view| {
+            view.map
+                .nodes()
+                .filter(|(node, it)| it.is_alive && !view.map.is_empty_handed(it.member(*node)))
+        });
+        let is_told = |name: &str| texts.iter().any(|text| text.lines().next() == Some(name));
+        let names = holders.map(|(_, record)| record.name.as_str());
+        let untold: Vec<&str> = names.filter(|name| !is_told(name)).collect();
+        let weight_of = |name: &str| {
+            let mut nodes = view.iter().flat_map(|view| view.map.nodes());
+            let record = nodes.find(|(_, record)| record.name.as_str() == name);
+            record.map_or(1.0, |(_, it)| f64::from(it.announced.weight.hundredths()) / 100.0)
+        };
+        let (mut nodes, mut slots, mut busy) = (Vec::new(), Vec::new(), Vec::new());
+        for text in texts {
+            let mut lines = text.lines();
+            let name = lines.next().unwrap_or_default();
+            let Some(sums) = lines.next().and_then(Told::parse) else { continue };
+            let weight = weight_of(name);
+            let mut node = sums.json();
+            node["name"] = name.into();
+            node["weight"] = weight.into();
+            nodes.push(node);
+            busy.push((sums.cpu(), weight));
+            for told in lines.filter_map(Told::parse) {
+                let mut slot = told.json();
+                slot["slot"] = told.slot.parse::<u16>().unwrap_or(0).into();
+                slot["node"] = name.into();
+                slots.push((told.cpu(), slot));
+            }
+        }
+        slots.sort_by(|(one, _), (other, _)| other.total_cmp(one));
+        json!({
+            "windows_s": WINDOWS.map(|window| window.as_secs()),
+            "imbalance": untold.is_empty().then(|| imbalance(&busy)),
+            "untold": untold,
+            "nodes": nodes,
+            "slots": slots.into_iter().map(|(_, slot)| slot).collect::<Vec<_>>(),
+        })
+    }
+}
+
+/// The count that a query names, or the first of these without a query; `None`: it says something else, or more than the second.
+fn count_of(parts: &Parts, name: &str, (default, max): (usize, usize)) -> Option<usize> {
+    let query = long_uri::query(parts);
+    if query.is_empty() {
+        return Some(default);
+    }
+    let count = query.strip_prefix(name)?.strip_prefix('=')?.parse().ok()?;
+    (count <= max).then_some(count)
+}
+
+/// The namespace of a key, and the key.
+type Name = (String, Vec<u8>);
+/// How often each is asked for a second, or how many bytes that takes, and by how much that may be too low.
+type Keys = BTreeMap<Name, [f64; 2]>;
+
+/// The keys with most requests, and those with most bytes, in what the nodes have answered.
+fn told_keys(told: &[Vec<u8>]) -> [Keys; 2] {
+    let text = |word| std::str::from_utf8(word).unwrap_or_default();
+    let mut keys = [Keys::new(), Keys::new()];
+    for row in told.chunks_exact(6) {
+        let [_, by, namespace, key, rates @ ..] = row else { continue };
+        let name = (text(namespace).to_owned(), key.clone());
+        let sums = keys[usize::from(by == b"bytes")].entry(name).or_default();
+        sums.iter_mut()
+            .zip(rates)
+            .for_each(|(sum, rate)| *sum += text(rate).parse().unwrap_or(0.0));
+    }
+    keys
+}
+
+/// The processor time of the node that has most for its weight, over the mean; 1 is even.
+fn imbalance(busy: &[(f64, f64)]) -> f64 {
+    let (cpu, weight) =
+        busy.iter().fold((0.0, 0.0), |(cpu, weight), node| (cpu + node.0, weight + node.1));
+    let most = busy.iter().map(|(cpu, weight)| cpu / weight).fold(0.0, f64::max);
+    if cpu > 0.0 { (most * weight / cpu * 1000.0).round() / 1000.0 } else { 1.0 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn imbalance_is_that_of_the_busiest_for_its_weight() {
+        let is = |busy: &[(f64, f64)], expected: f64| (imbalance(busy) - expected).abs() < 0.001;
+        assert!(is(&[], 1.0) && is(&[(0.0, 1.0), (0.0, 1.0)], 1.0));
+        assert!(is(&[(0.3, 1.0), (0.6, 2.0)], 1.0));
+        assert!(is(&[(0.6, 1.0), (0.2, 1.0), (0.1, 1.0)], 2.0));
+    }
+}

@@ -1,0 +1,150 @@
+//! `/metrics`: the counters and gauges of a node as text of the `OpenMetrics` standard, version 1.0.
+
+use std::fmt::Write as _;
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
+use ringhold_node::shard::Removed;
+use ringhold_node::shard::access::{Access, Cells as _};
+use ringhold_node::state::NodeState;
+use ringhold_node::stats::Counter;
+use ringhold_types::time::Now;
+
+use crate::shared::Shared;
+
+/// What the text is.
+pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
+
+/// What the metrics are made from.
+struct Figures<'s> {
+    node: &'s NodeState,
+    now: Now,
+    entries: u64,
+    item_bytes: u64,
+    removed: Removed,
+    shards: usize,
+    /// `None`: the node is no member of a cluster yet.
+    cluster: Option<(NodeCounts, SlotCounts)>,
+    /// `None`: the node does not know who votes.
+    missing_voters: Option<usize>,
+    undeclared: usize,
+    cut_links: usize,
+    voided_copies: u64,
+    violations: u64,
+}
+
+/// A family of metrics: its name without `ringhold_`, its type, what it is, and its samples with their labels.
+struct Family {
+    name: &'static str,
+    kind: &'static str,
+    help: &'static str,
+    samples: fn(&Figures<'_>) -> Vec<(&'static str, u64)>,
+}
+
+macro_rules! families {
+    ($($kind:ident $name:literal $help:literal $samples:expr;)*) => {
+        const FAMILIES: &[Family] = &[
+            $(Family { name: $name, kind: stringify!($kind), help: $help, samples: $samples },)*
+        ];
+    };
+}
+
+families! {
+    counter "requests" "Commands and requests of clients." |f| vec![
+        ("{protocol=\"resp\"}", f.total(Counter::Commands)), ("{protocol=\"http\"}", f.total(Counter::Requests))];
+    counter "request_errors" "RESP commands answered with an error." |f| vec![("", f.total(Counter::Errors))];
+    counter "hits" "Keys that reads found." |f| vec![("", f.total(Counter::Hits))];
+    counter "misses" "Keys that reads did not find." |f| vec![("", f.total(Counter::Misses))];
+    counter "borrowed_reads" "Reads of hot keys of other nodes, answered here." |f| vec![("", f.total(Counter::Borrowed))];
+    counter "removed_entries" "Entries that left on their own." |f| vec![
+        ("{cause=\"expired\"}", f.removed.expired), ("{cause=\"evicted\"}", f.removed.evicted)];
+    counter "received_bytes" "Bytes received from clients." |f| vec![("", f.total(Counter::BytesIn))];
+    counter "sent_bytes" "Bytes sent to clients." |f| vec![("", f.total(Counter::BytesOut))];
+    counter "accepted_connections" "Connections let in." |f| vec![("", f.total(Counter::Connections))];
+    counter "rejected_connections" "Connections over the limit." |f| vec![("", f.total(Counter::ConnectionsRejected))];
+    gauge "connections" "Open connections." |f| vec![("", f.node.connections() as u64)];
+    gauge "entries" "Entries, expired ones that are not reclaimed yet included." |f| vec![("", f.entries)];
+    gauge "item_bytes" "Bytes of keys, values and their headers." |f| vec![("", f.item_bytes)];
+    gauge "memory_used_bytes" "Memory accounted to entries." |f| vec![("", f.node.budget.used())];
+    gauge "memory_limit_bytes" "The most memory for entries." |f| vec![("", f.node.budget.limit())];
+    gauge "resident_bytes" "Resident memory of the process." |f| vec![("", f.node.process.rss_bytes.load(Relaxed))];
+    counter "cpu_seconds" "Processor time of the process." |f| vec![
+        ("{mode=\"user\"}", f.node.process.cpu_user_us.load(Relaxed)),
+        ("{mode=\"system\"}", f.node.process.cpu_system_us.load(Relaxed))];
+    gauge "uptime_seconds" "Time since the start." |f| vec![("", f.node.uptime(f.now).as_secs())];
+    gauge "shards" "Shards of the engine." |f| vec![("", f.shards as u64)];
+    gauge "cluster_nodes" "Nodes of the cluster; dead are those that did not leave in order." |f| f.of_nodes();
+    gauge "cluster_degraded_slots" "Slots with fewer copies than they should have." |f| f.of_slots(|slots| slots.degraded as u64);
+    counter "cluster_slot_resets" "Slots that lost all copies and began anew, empty." |f| f.of_slots(|slots| slots.resets);
+    gauge "cluster_missing_voters" "Dead nodes among those that decide; only these nodes tell." |f|
+        f.missing_voters.iter().map(|count| ("", *count as u64)).collect();
+    gauge "cluster_undeclared_nodes" "Silent nodes whose death is left to an operator; only the metadata leader counts them." |f|
+        vec![("", f.undeclared as u64)];
+    gauge "cluster_cut_links" "Nodes that this one reaches only through a third." |f| vec![("", f.cut_links as u64)];
+    counter "voided_copies" "Copies of slots that failed a check and were given up." |f| vec![("", f.voided_copies)];
+    counter "peer_violations" "Messages of other nodes that broke a rule of the protocol." |f| vec![("", f.violations)];
+}
+
+impl Figures<'_> {
+    fn total(&self, counter: Counter) -> u64 {
+        self.node.stats.total(counter)
+    }
+
+    fn of_nodes(&self) -> Vec<(&'static str, u64)> {
+        let samples = |(nodes, _): &(NodeCounts, _)| {
+            [("{state=\"alive\"}", nodes.alive as u64), ("{state=\"dead\"}", nodes.dead as u64)]
+        };
+        self.cluster.iter().flat_map(samples).collect()
+    }
+
+    fn of_slots(&self, count: impl Fn(&SlotCounts) -> u64) -> Vec<(&'static str, u64)> {
+        self.cluster.iter().map(|(_, slots)| ("", count(slots))).collect()
+    }
+}
+
+/// All metrics at this time.
+pub(crate) fn text(shared: &Shared, now: Now) -> String {
+    let view = shared.board.view();
+    let map = view.as_ref().map(|view| &*view.map);
+    let keepers = shared.board.keepers();
+    let mut figures = Figures {
+        node: &shared.node,
+        now,
+        entries: 0,
+        item_bytes: 0,
+        removed: Removed::default(),
+        shards: shared.shards.count(),
+        cluster: map.map(|map| (NodeCounts::of(map), SlotCounts::of(map))),
+        missing_voters: map.and_then(|map| keepers.missing_voters(map)),
+        undeclared: keepers.undeclared.len(),
+        cut_links: shared.board.cut_links(),
+        voided_copies: shared.board.voided_copies(),
+        violations: shared.board.violations(),
+    };
+    Access::each(&shared.shards).read_each(|cell| {
+        let stats = cell.shard().stats();
+        figures.entries += stats.entries;
+        figures.item_bytes += stats.item_bytes;
+        figures.removed.expired += cell.removed().expired;
+        figures.removed.evicted += cell.removed().evicted;
+    });
+    let mut text = String::new();
+    for Family { name, kind, help, samples } in FAMILIES {
+        let suffix = if *kind == "counter" { "_total" } else { "" };
+        let mut written =
+            writeln!(text, "# TYPE ringhold_{name} {kind}\n# HELP ringhold_{name} {help}");
+        for (labels, value) in samples(&figures) {
+            written = written.and_then(|()| {
+                write!(text, "ringhold_{name}{suffix}{labels} ")?;
+                if *name == "cpu_seconds" {
+                    // Its samples are microseconds.
+                    return writeln!(text, "{}.{:06}", value / 1_000_000, value % 1_000_000);
+                }
+                writeln!(text, "{value}")
+            });
+        }
+        debug_assert!(written.is_ok(), "a string takes everything");
+    }
+    text.push_str("# EOF\n");
+    text
+}

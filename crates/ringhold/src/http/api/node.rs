@@ -1,0 +1,86 @@
+//! `GET /v1/node`: what this node is and how it is.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use ringhold_cluster::map::health::SlotCounts;
+use ringhold_cluster::map::view::View;
+use ringhold_node::shard::access::{Access, Cells as _};
+use ringhold_types::id::NodeId;
+use serde_json::{Value, json};
+
+use super::cluster::node_json;
+use crate::cluster::{Keepers, state_name};
+use crate::http::routes::State;
+
+impl State {
+    pub(crate) fn node(&self) -> Value {
+        let node = &self.shared.node;
+        let view = self.shared.board.view();
+        let mut entries = 0;
+        Access::each(&self.shared.shards).read_each(|cell| entries += cell.shard().stats().entries);
+        json!({
+            "node": node.name,
+            "version": env!("CARGO_PKG_VERSION"),
+            "run_id": node.run_id,
+            "role": view.as_ref().map(|view| role(view, &self.shared.board.keepers())),
+            "state": self.state(view.as_deref()),
+            "uptime_s": node.uptime(self.now()).as_secs(),
+            "workers": node.workers,
+            "connections": node.connections(),
+            "entries": entries,
+            "memory": {
+                "limit_bytes": node.budget.limit(),
+                "used_bytes": node.budget.used(),
+                "resident_bytes": node.process.rss_bytes.load(Relaxed),
+            },
+            "engine": { "shards": self.shared.shards.count(), "segment_bytes": node.geometry.seg_len },
+            "value_len_max": node.geometry.value_len_max,
+            "listeners": view.as_deref().map(|view| self.listeners(view)),
+            "health": view.as_deref().map(|view| self.health(view)),
+        })
+    }
+
+    /// What the node is doing, as the cluster's list of nodes names it.
+    fn state(&self, view: Option<&View>) -> &'static str {
+        let record = view.and_then(|view| view.map.node(view.me.node));
+        match record {
+            _ if self.shared.node.process.is_draining.load(Relaxed) => "draining",
+            Some(record) => state_name(record),
+            None => "joining",
+        }
+    }
+
+    /// Where the node is reached, by protocol.
+    fn listeners(&self, view: &View) -> Value {
+        let Some(record) = view.map.node(view.me.node) else { return Value::Null };
+        let mut node = node_json(&view.map, view.me.node, record);
+        let names = ["http", "resp", "resp_cluster", "peer"];
+        for (name, more) in names.into_iter().zip(&self.shared.unix_listeners) {
+            if let Value::Array(addresses) = &mut node[name] {
+                addresses.extend(more.iter().cloned().map(Value::String));
+            }
+        }
+        names.into_iter().map(|name| (name.to_owned(), node[name].take())).collect()
+    }
+
+    /// What an operator may have to look after; all of it is 0 or null in a cluster that is well.
+    fn health(&self, view: &View) -> Value {
+        let board = &self.shared.board;
+        json!({
+            "degraded_slots": SlotCounts::of(&view.map).degraded,
+            "missing_voters": board.keepers().missing_voters(&view.map),
+            "cut_links": board.cut_links(),
+            "voided_copies": board.voided_copies(),
+        })
+    }
+}
+
+/// The node's part in keeping the map.
+fn role(view: &View, keepers: &Keepers) -> &'static str {
+    let votes = |voters: Vec<NodeId>| voters.contains(&view.me.node);
+    match keepers.leader {
+        Some(leader) if leader == view.me => "leader",
+        _ if keepers.live_voters(&view.map).is_some_and(votes) => "voter",
+        _ => "observer",
+    }
+}

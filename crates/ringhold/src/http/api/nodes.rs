@@ -1,0 +1,459 @@
+//! What an operator does with a cluster over HTTP: nodes come in, get another weight or zone, are drained, go; settings change.
+//!
+//! Each request becomes commands for the metadata leader. They may be lost on the way, so each is sent again until the map
+//! says that it was done; what moves after that is followed as an operation. One that is cancelled is taken back in the same way.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
+
+use hyper::StatusCode;
+use hyper::header::{HeaderValue, LOCATION};
+use hyper::http::request::Parts;
+use ringhold_cluster::leader::target::Progress;
+use ringhold_cluster::map::command::Command;
+use ringhold_cluster::map::node::{NodeRecord, NodeState};
+use ringhold_cluster::map::{Map, Settings};
+use ringhold_types::id::{Member, NodeId};
+use ringhold_types::limits::ZONE_LEN_MAX;
+use ringhold_types::node::Weight;
+use ringhold_wire::http::routes::{Resource, name_of};
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+
+use super::cluster_change::{Change, has_others};
+use super::move_progress::Phase;
+use super::namespaces::Ack;
+use super::operations::{Operation, Subject};
+use crate::http::routes::{Reply, State, json_reply};
+use crate::http::server::long_uri;
+use crate::http::server::upload::Upload;
+use crate::settings::MEMORY_MIN;
+
+/// The most bytes of a request's body.
+const BODY_LEN_MAX: usize = 64 * 1024;
+/// Between two looks at a map that does not change.
+const LOOK_PERIOD: Duration = Duration::from_millis(50);
+/// While copies are made, what is left is counted so often: it takes a look at every slot, and there is a new map all the time.
+const COUNT_PERIOD: Duration = Duration::from_millis(500);
+/// A command that the map does not show is sent again after so many looks.
+const LOOKS_PER_COMMAND: usize = 4;
+/// What a leader has accepted is in the map after so many looks, or it is missed as a leader: that takes a second.
+const LOOKS_UNTIL_COMMITTED: usize = 30;
+/// A node that nobody needs any more has so long to end in order.
+const FAREWELL_MAX: Duration = Duration::from_secs(5);
+/// How long a request waits for its end before it is answered with an operation.
+const PATIENCE: Duration = Duration::from_millis(200);
+
+/// How the following of slots has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Followed {
+    /// They are where they belong.
+    AtRest,
+    /// Somebody has cancelled the operation.
+    Cancelled,
+    /// Somebody wants something else by now, or this node is no member any more.
+    Replaced,
+}
+
+/// A standby node that is to take its share.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NewNode {
+    peer: String,
+    weight: Option<f64>,
+    zone: Option<String>,
+}
+
+/// What is to become of a node.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct NodeChange {
+    weight: Option<f64>,
+    zone: Option<String>,
+    drain: Option<bool>,
+}
+
+/// Settings of the cluster; what is missing stays.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct ClusterChange {
+    replicas: Option<u8>,
+    min_insync: Option<u8>,
+    voters: Option<u8>,
+    transfer_rate: Option<u64>,
+    memory: Option<u64>,
+    auto_reset: Option<bool>,
+    ack: Option<Ack>,
+}
+
+/// A zone is longer than [`ZONE_LEN_MAX`].
+struct ZoneTooLong;
+
+impl State {
+    /// Answers what changes the cluster.
+    pub(crate) async fn operate(
+        self: &Arc<Self>,
+        resource: Resource<'_>,
+        parts: &Parts,
+        body: Upload,
+    ) -> Reply {
+        match (resource, parts.method.as_str()) {
+            (Resource::Cluster, "PATCH") => self.change_cluster(parts, body).await,
+            (Resource::ClusterNodes, "POST") => self.add_node(parts, body).await,
+            (Resource::ClusterNode(id), "PATCH") => self.change_node(id, parts, body).await,
+            (Resource::ClusterNode(id), "DELETE") => self.remove_node(id, parts).await,
+            _ => self.not_allowed(long_uri::path(parts)),
+        }
+    }
+
+    /// Takes in a standby node.
+    async fn add_node(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
+        let example = r#"{\"peer\":\"10.0.0.7:7381\",\"weight\":1,\"zone\":\"a\"}"#;
+        let new: NewNode = match self.sent(parts, body, example).await {
+            Ok(new) => new,
+            Err(reply) => return *reply,
+        };
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let is_it = |record: &NodeRecord| {
+            record.is_alive
+                && !record.announced.is_witness
+                && record.announced.peer.0.iter().any(|peer| **peer == *new.peer)
+        };
+        let Some((node, record)) = view.map.nodes().find(|(_, record)| is_it(record)) else {
+            let detail = "no running node of this cluster has this address for other nodes: start it with --standby --join";
+            return self.problem(404, "no-such-node", detail);
+        };
+        let weight = match new.weight.map(Weight::from_f64) {
+            None => record.announced.weight,
+            Some(Some(weight)) => weight,
+            Some(None) => return self.bad_weight(),
+        };
+        let Ok(zone) = zone_command(node, new.zone) else { return self.bad_zone() };
+        // Its zone first: slots are placed once.
+        let added = Command::SetNode { node, state: NodeState::Active, weight };
+        let first = zone.into_iter().chain([added]).collect();
+        let name = Some(record.name.to_string());
+        self.change(Change { kind: "add", node: name, first, last: None, lost: 0 }).await
+    }
+
+    /// Changes the weight or the zone of a node, has its data leave it, or come back.
+    async fn change_node(self: &Arc<Self>, id: &str, parts: &Parts, body: Upload) -> Reply {
+        let example = r#"{\"weight\":2}, {\"zone\":\"a\"} or {\"drain\":true}"#;
+        let change: NodeChange = match self.sent(parts, body, example).await {
+            Ok(change) => change,
+            Err(reply) => return *reply,
+        };
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let Some((node, record)) = find(&view.map, id).filter(|(_, record)| record.is_alive) else {
+            return self.no_such_node();
+        };
+        let weight = match change.weight.map(Weight::from_f64) {
+            None => record.announced.weight,
+            Some(Some(weight)) => weight,
+            Some(None) => return self.bad_weight(),
+        };
+        let (kind, state) = match change.drain {
+            Some(true) if !has_others(&view.map, node) => return self.last_node(),
+            Some(true) => ("drain", NodeState::Draining),
+            Some(false) => ("add", NodeState::Active),
+            None if change.weight.is_none() && change.zone.is_some() => ("zone", record.state),
+            None => ("weight", record.state),
+        };
+        let Ok(zone) = zone_command(node, change.zone) else { return self.bad_zone() };
+        let others = (kind != "zone").then_some(Command::SetNode { node, state, weight });
+        let first = zone.into_iter().chain(others).collect();
+        let is_leaving = kind == "drain";
+        let last =
+            is_leaving.then_some(Command::SetNode { node, state: NodeState::Standby, weight });
+        let name = Some(record.name.to_string());
+        self.change(Change { kind, node: name, first, last, lost: 0 }).await
+    }
+
+    /// Lets a node go: after its data has left it, or at once when it will not return. Who asks again is told the same.
+    async fn remove_node(self: &Arc<Self>, id: &str, parts: &Parts) -> Reply {
+        let Some((is_dead, is_forced)) = removal(long_uri::query(parts)) else {
+            let detail = "a removal knows mode=drain, mode=dead and force=true";
+            return self.problem(400, "bad-parameter", detail);
+        };
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let Some((node, record)) = find(&view.map, id) else { return self.no_such_node() };
+        let (member, weight) = (record.member(node), record.announced.weight);
+        let name = Some(record.name.to_string());
+        let leaving = Command::SetNode { node, state: NodeState::Leaving, weight };
+        let gone = Command::DeclareDead { member, term: None };
+        if is_dead || is_removed(record) {
+            // With what is dead already its slots are lost already.
+            let lost = if record.is_alive { lost_with(&view.map, member) } else { 0 };
+            if lost > 0 && !is_forced {
+                let detail = format!(
+                    "{} has the only copy of {lost} slots, whose keys would be lost: drain it, or say force=true",
+                    record.name
+                );
+                return self.problem(409, "last-copy", &detail);
+            }
+            // A node that is merely dead is waited for: it keeps its vote, and slots miss its copies.
+            let first = vec![gone, leaving];
+            return self
+                .change(Change { kind: "remove", node: name, first, last: None, lost })
+                .await;
+        }
+        if !record.is_alive {
+            let detail = format!(
+                "{} is dead and has nothing to hand over: if it will not return, say mode=dead",
+                record.name
+            );
+            return self.problem(409, "node-dead", &detail);
+        }
+        if !has_others(&view.map, node) {
+            return self.last_node();
+        }
+        let (first, last) = (vec![leaving], Some(gone));
+        self.change(Change { kind: "remove", node: name, first, last, lost: 0 }).await
+    }
+
+    /// Changes settings of the whole cluster.
+    async fn change_cluster(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
+        let example = r#"{\"replicas\":3}; it also knows min_insync, voters, transfer_rate, memory, auto_reset and ack"#;
+        let change: ClusterChange = match self.sent(parts, body, example).await {
+            Ok(change) => change,
+            Err(reply) => return *reply,
+        };
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let now = view.map.settings;
+        let settings = Settings {
+            replicas: change.replicas.unwrap_or(now.replicas),
+            insync_min: change.min_insync.unwrap_or(now.insync_min),
+            is_auto_reset: change.auto_reset.unwrap_or(now.is_auto_reset),
+            voters: change.voters.unwrap_or(now.voters),
+            transfer_rate: change.transfer_rate.unwrap_or(now.transfer_rate),
+        };
+        let is_too_little = |memory| (1..MEMORY_MIN).contains(&memory);
+        if !settings.is_valid() || change.memory.is_some_and(is_too_little) {
+            let detail = "replicas is 1 to 8, min_insync 1 to replicas, voters 1, 3, 5 or 0 for as many as fit, \
+                transfer_rate some bytes a second, memory at least 8 MiB, or 0 for a part of each machine's";
+            return self.problem(400, "bad-setting", detail);
+        }
+        let ack = change.ack.map(|ack| Command::SetAck { ack: ack.into() });
+        let memory = change.memory.map(|memory| Command::SetMemory { memory });
+        let first = [Command::SetCluster { settings }].into_iter().chain(ack).chain(memory);
+        let first = first.collect();
+        self.change(Change { kind: "settings", node: None, first, last: None, lost: 0 }).await
+    }
+
+    /// Begins a change, and answers with its operation: 200 when it is over at once, else 202.
+    pub(crate) async fn change(self: &Arc<Self>, change: Change) -> Reply {
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        let back = change.way_back(&view.map);
+        let (node, warnings) = (change.node.clone(), change.warnings(&view.map));
+        let subject = Subject::Slots { kind: change.kind, node, lost: change.lost, warnings };
+        let Some(operation) = self.operations.begin(subject, self.now()) else {
+            return self.problem(503, "too-many-operations", "wait for one of those that go on");
+        };
+        let task =
+            tokio::spawn(Arc::clone(self).carry_through(change, back, Arc::clone(&operation)));
+        let has_ended = tokio::time::timeout(PATIENCE, task).await.is_ok();
+        let mut reply = json_reply(&operation.json(self.now()));
+        if !has_ended {
+            *reply.status_mut() = StatusCode::ACCEPTED;
+            if let Ok(location) = HeaderValue::from_str(&operation.location()) {
+                reply.headers_mut().insert(LOCATION, location);
+            }
+        }
+        reply
+    }
+
+    async fn carry_through(
+        self: Arc<Self>,
+        change: Change,
+        back: Vec<Command>,
+        operation: Arc<Operation>,
+    ) {
+        if self.ask_for(&change.first, &operation).await {
+            match self.await_rest(&change, &back, &operation).await {
+                Followed::AtRest => self.finish(&change, &operation).await,
+                Followed::Cancelled => drop(self.ask_for(&back, &operation).await),
+                Followed::Replaced => {}
+            }
+        }
+        operation.end(self.now());
+    }
+
+    /// Does what is left of a change once its slots have moved.
+    async fn finish(&self, change: &Change, operation: &Operation) {
+        self.await_farewell(change.last.as_ref()).await;
+        if self.ask_for(change.last.as_slice(), operation).await {
+            operation.complete();
+        }
+    }
+
+    /// Sends commands, each until the map shows it; false: nobody wants that any more.
+    async fn ask_for(&self, commands: &[Command], operation: &Operation) -> bool {
+        for command in commands {
+            if !self.ask_for_one(command, operation).await {
+                return false;
+            }
+        }
+        true
+    }
+
+    async fn ask_for_one(&self, command: &Command, operation: &Operation) -> bool {
+        let mut looks_in_vain = 0;
+        for look in 0.. {
+            let Some(view) = self.shared.board.view() else { return false };
+            if !view.map.is_changed_by(0, command) {
+                return true;
+            }
+            // A command may be on its way, and can be taken back only once it has arrived. This one the leader never accepts of a node
+            // that it hears: it is given up when a leader has had time to commit it.
+            if operation.is_cancelled() && matches!(command, Command::DeclareDead { .. }) {
+                looks_in_vain =
+                    if self.shared.board.keepers().is_led { looks_in_vain + 1 } else { 0 };
+                if looks_in_vain > LOOKS_UNTIL_COMMITTED {
+                    return false;
+                }
+            } else if look % LOOKS_PER_COMMAND == 0 {
+                self.shared.shards.post.operate(command.clone());
+            }
+            self.look_again(&view.map).await;
+        }
+        false
+    }
+
+    /// Follows the slots until they are where they belong, or nobody wants that any more.
+    async fn await_rest(
+        &self,
+        change: &Change,
+        back: &[Command],
+        operation: &Operation,
+    ) -> Followed {
+        let Some(view) = self.shared.board.view() else { return Followed::Replaced };
+        let mut progress = Progress::of(self.now().instant, &view.map);
+        let lens = self.slot_lens(&view.map);
+        let is_led = || self.shared.board.keepers().is_led;
+        let total = progress.left(self.now().instant, &view.map, is_led());
+        operation.slots_total.store(u16::try_from(total).unwrap_or(u16::MAX), Relaxed);
+        loop {
+            let Some(view) = self.shared.board.view() else { return Followed::Replaced };
+            let is_to_come = |commands: &[Command]| {
+                commands.iter().any(|command| view.map.is_changed_by(0, command))
+            };
+            // A node that leaves may be gone already.
+            let is_gone = change.last.is_some() && !is_to_come(change.last.as_slice());
+            if !is_gone && is_to_come(&change.first) {
+                return Followed::Replaced;
+            }
+            let now = self.now().instant;
+            let left = progress.left(now, &view.map, is_led());
+            operation.moved.lock().follow(now, &progress, &lens);
+            let done = total.saturating_sub(left);
+            operation.slots_done.store(u16::try_from(done).unwrap_or(u16::MAX), Relaxed);
+            if left == 0 {
+                operation.moved.lock().phase = Phase::Ending;
+            }
+            let phase = operation.moved.lock().phase;
+            match change.why_final(back, &view.map, phase) {
+                Some(why) => operation.make_final(why),
+                None if operation.is_cancelled() => return Followed::Cancelled,
+                None => {}
+            }
+            if left == 0 {
+                return Followed::AtRest;
+            }
+            self.look_again(&view.map).await;
+            let is_copied = |map: &Map| map.configs().all(|(config, _)| config.filling.is_empty());
+            drop(tokio::time::timeout(COUNT_PERIOD, self.shared.board.await_map(is_copied)).await);
+        }
+    }
+
+    /// Gives a node that is to go the time to part with its clients: it says itself that it is gone.
+    async fn await_farewell(&self, last: Option<&Command>) {
+        if let Some(Command::DeclareDead { member, .. }) = last {
+            let farewell = self.shared.board.await_map(|map| !map.is_alive(*member));
+            drop(tokio::time::timeout(FAREWELL_MAX, farewell).await);
+        }
+    }
+
+    /// Waits for a newer map, but not long.
+    async fn look_again(&self, map: &Map) {
+        let newer = self.shared.board.await_newer(map.idx.0);
+        drop(tokio::time::timeout(LOOK_PERIOD, newer).await);
+    }
+
+    /// The body of a request.
+    pub(crate) async fn sent<T: DeserializeOwned>(
+        &self,
+        parts: &Parts,
+        body: Upload,
+        example: &str,
+    ) -> Result<T, Box<Reply>> {
+        let body = self.json_body(parts, body, BODY_LEN_MAX).await.map_err(Box::new)?;
+        serde_json::from_slice(&body.bytes)
+            .map_err(|_| Box::new(self.problem(400, "bad-body", &format!("send {example}"))))
+    }
+
+    fn no_such_node(&self) -> Reply {
+        let detail =
+            "no living node of this cluster has this number or name: GET /v1/cluster lists them";
+        self.problem(404, "no-such-node", detail)
+    }
+
+    fn last_node(&self) -> Reply {
+        let detail = "no other node takes data, and every key would be lost: add one first";
+        self.problem(409, "last-node", detail)
+    }
+
+    fn bad_weight(&self) -> Reply {
+        self.problem(400, "bad-weight", "a weight is a number from 0.01 to 100")
+    }
+
+    fn bad_zone(&self) -> Reply {
+        let detail = format!("the name of a zone has at most {ZONE_LEN_MAX} bytes");
+        self.problem(400, "bad-zone", &detail)
+    }
+}
+
+/// What gives the node its zone, if one was said.
+fn zone_command(node: NodeId, zone: Option<String>) -> Result<Option<Command>, ZoneTooLong> {
+    match zone {
+        Some(zone) if zone.len() > ZONE_LEN_MAX => Err(ZoneTooLong),
+        zone => Ok(zone.map(|zone| Command::SetZone { node, zone: zone.into() })),
+    }
+}
+
+/// The node that a path names, by its number or its name.
+pub(crate) fn find<'m>(map: &'m Map, id: &str) -> Option<(NodeId, &'m NodeRecord)> {
+    let number: Option<u32> = id.parse().ok();
+    let name = name_of(id);
+    let mut nodes = map.nodes();
+    nodes.find(|(node, record)| Some(node.0) == number || *record.name.as_str() == *name)
+}
+
+/// Whether an operator has let the node go, and it is gone.
+fn is_removed(record: &NodeRecord) -> bool {
+    !record.is_alive && record.state == NodeState::Leaving
+}
+
+/// The slots of which `member` has the only copy on a living node.
+fn lost_with(map: &Map, member: Member) -> usize {
+    let is_only = |isr: &[Member]| {
+        isr.contains(&member) && !isr.iter().any(|other| *other != member && map.is_alive(*other))
+    };
+    let only = map.configs().filter(|(config, _)| is_only(&config.isr));
+    only.map(|(_, count)| usize::from(count)).sum()
+}
+
+/// What a removal is told: whether the node is dead, and whether data may be lost.
+fn removal(query: &str) -> Option<(bool, bool)> {
+    let (mut is_dead, mut is_forced) = (false, false);
+    for pair in query.split('&').filter(|pair| !pair.is_empty()) {
+        match pair {
+            "mode=drain" => is_dead = false,
+            "mode=dead" => is_dead = true,
+            "force=true" => is_forced = true,
+            "force=false" => is_forced = false,
+            _ => return None,
+        }
+    }
+    Some((is_dead, is_forced))
+}

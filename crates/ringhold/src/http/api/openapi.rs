@@ -1,0 +1,440 @@
+//! `/openapi.json`: the HTTP API in `OpenAPI` 3.1, made from the table of routes.
+
+use ringhold_types::limits::ZONE_LEN_MAX;
+use ringhold_wire::http::routes::{self, Body, Kind, Parameter, Place, Route};
+use serde_json::{Map, Value, json};
+
+/// The description as text.
+pub(crate) fn text() -> String {
+    let mut paths = Map::new();
+    for route in routes::all() {
+        let path = paths.entry(route.path).or_insert_with(|| json!({}));
+        path[route.method] = operation(route);
+    }
+    let schemas = answers()
+        .into_iter()
+        .chain(operations())
+        .chain(cluster())
+        .chain(load())
+        .chain(balancer())
+        .chain(requests());
+    let description = json!({
+        "openapi": "3.1.0",
+        "info": {
+            "title": "Ringhold",
+            "version": env!("CARGO_PKG_VERSION"),
+            "license": { "name": "Apache-2.0 OR MIT", "identifier": "Apache-2.0 OR MIT" },
+            "description": "A distributed in-memory cache. Any node answers any key.",
+        },
+        "servers": [{ "url": "/" }],
+        "security": [{}, { "password": [] }],
+        "paths": paths,
+        "components": {
+            "securitySchemes": { "password": { "type": "http", "scheme": "bearer" } },
+            "schemas": Value::Object(schemas.collect()),
+        },
+    });
+    format!("{description}\n")
+}
+
+fn operation(route: &Route) -> Value {
+    let mut answers = Map::new();
+    for (status, about, body) in route.answers {
+        let mut answer = json!({ "description": about });
+        if let Some(content) = content(*body) {
+            answer["content"] = content;
+        }
+        answers.insert(status.to_string(), answer);
+    }
+    for status in [400, 401, 403, 408].iter().chain(route.problems) {
+        let schema = json!({ "$ref": "#/components/schemas/Problem" });
+        let content = json!({ "application/problem+json": { "schema": schema } });
+        let answer = json!({ "description": "a problem", "content": content });
+        answers.entry(status.to_string()).or_insert(answer);
+    }
+    let mut operation = json!({
+        "operationId": route.id,
+        "summary": route.about,
+        "parameters": route.parameters.iter().map(parameter).collect::<Vec<_>>(),
+        "responses": answers,
+    });
+    if let Some(content) = content(route.takes) {
+        operation["requestBody"] = json!({ "required": true, "content": content });
+    }
+    operation
+}
+
+fn parameter(parameter: &Parameter) -> Value {
+    let place = match parameter.place {
+        Place::Path => "path",
+        Place::Query => "query",
+        Place::Field => "header",
+    };
+    let schema = match parameter.kind {
+        Kind::Duration => {
+            json!({ "type": "string", "pattern": "^[0-9]+(ms|s|m|h|d)?$", "examples": ["5s"] })
+        }
+        Kind::Integer => json!({ "type": "integer", "format": "int64" }),
+        Kind::Boolean => json!({ "type": "boolean" }),
+        Kind::Word(words) => json!({ "enum": words }),
+        Kind::Text if parameter.place == Place::Path => json!({ "type": "string", "minLength": 1 }),
+        Kind::Text => json!({ "type": "string" }),
+    };
+    json!({
+        "name": parameter.name,
+        "in": place,
+        "required": parameter.place == Place::Path,
+        "description": parameter.about,
+        "schema": schema,
+    })
+}
+
+fn content(body: Body) -> Option<Value> {
+    match body {
+        Body::None => None,
+        Body::Value => Some(json!({ "*/*": {} })),
+        Body::Bytes => Some(json!({ "application/octet-stream": {} })),
+        Body::Text => Some(json!({ "text/plain": { "schema": { "type": "string" } } })),
+        Body::Metrics => {
+            Some(json!({ "application/openmetrics-text": { "schema": { "type": "string" } } }))
+        }
+        Body::Events => Some(json!({ "text/event-stream": { "schema": { "type": "string" } } })),
+        Body::Html => Some(json!({ "text/html": { "schema": { "type": "string" } } })),
+        Body::Json(name) => {
+            let schema = json!({ "$ref": format!("#/components/schemas/{name}") });
+            Some(json!({ "application/json": { "schema": schema } }))
+        }
+    }
+}
+
+fn list_of(name: &str, schema: &str) -> Value {
+    let items = json!({ "$ref": format!("#/components/schemas/{schema}") });
+    json!({
+        "type": "object",
+        "required": [name],
+        "properties": { name: { "type": "array", "items": items } },
+    })
+}
+
+/// The settings of the balancer, in answers and requests.
+fn balancer_settings() -> Value {
+    let (count, rate) =
+        (json!({ "type": "integer", "minimum": 0 }), json!({ "type": "number", "minimum": 0 }));
+    json!({
+        "type": "object",
+        "additionalProperties": false,
+        "properties": {
+            "enabled": { "type": "boolean" }, "threshold": rate, "goal": rate, "hold_s": count, "settle_s": count, "cooldown_s": count,
+            "copies": count, "bytes_per_s": count, "busy": rate, "cpu": count, "bytes": count, "operations": count,
+            "spread_from": count, "loan_ms": count,
+        },
+    })
+}
+
+/// What requests bring.
+fn requests() -> Map<String, Value> {
+    let text = json!({ "type": "string" });
+    let base64 = json!({ "type": "string", "contentEncoding": "base64" });
+    let duration = json!({ "type": ["string", "null"], "examples": ["5m"] });
+    let number = json!({ "type": "number", "minimum": 0.01, "maximum": 100 });
+    let (flag, count) = (json!({ "type": "boolean" }), json!({ "type": "integer", "minimum": 0 }));
+    let ack = json!({ "enum": ["strict", "relaxed", "confirm"] });
+    let zone = json!({ "type": "string", "maxLength": ZONE_LEN_MAX });
+    let schemas = json!({
+        "ClusterChange": {
+            "type": "object",
+            "additionalProperties": false,
+            "properties": {
+                "replicas": count, "min_insync": count, "voters": { "enum": [0, 1, 3, 5] }, "transfer_rate": count,
+                "memory": count, "auto_reset": flag, "ack": ack,
+            },
+        },
+        "BalancerChange": balancer_settings(),
+        "NewNode": {
+            "type": "object",
+            "required": ["peer"],
+            "additionalProperties": false,
+            "properties": { "peer": text, "weight": number, "zone": zone },
+        },
+        "NodeChange": {
+            "type": "object",
+            "additionalProperties": false,
+            "properties": { "weight": number, "zone": zone, "drain": flag },
+        },
+        "NamespaceSettings": {
+            "type": "object",
+            "additionalProperties": false,
+            "properties": {
+                "quota": { "type": ["integer", "string", "null"], "examples": ["64MiB"] },
+                "default_ttl": duration,
+                "eviction": { "type": "boolean", "default": true },
+                "ack": ack,
+            },
+        },
+        "Batch": list_of("operations", "BatchOperation"),
+        "BatchOperation": {
+            "type": "object",
+            "required": ["op"],
+            "additionalProperties": false,
+            "properties": {
+                "op": { "enum": ["get", "put", "delete", "incr", "touch", "append", "prepend"] },
+                "ns": text, "key": text, "key_b64": base64, "value": text, "value_b64": base64,
+                "content_type": text, "content_encoding": text, "ttl": text, "stale_for": text,
+                "by": { "type": "integer" }, "initial": { "type": "integer" }, "strict": { "type": "boolean" },
+                "if_match": text, "if_none_match": text,
+            },
+        },
+    });
+    schemas.as_object().cloned().unwrap_or_default()
+}
+
+/// What answers bring.
+fn answers() -> Map<String, Value> {
+    let text = json!({ "type": "string" });
+    let base64 = json!({ "type": "string", "contentEncoding": "base64" });
+    let count = json!({ "type": "integer", "minimum": 0 });
+    let duration = json!({ "type": ["string", "null"], "examples": ["5m"] });
+    let schemas = json!({
+        "Problem": {
+            "type": "object",
+            "required": ["type", "title", "status", "detail", "code", "node", "retryable", "outcome"],
+            "properties": {
+                "type": text, "title": text, "status": count, "detail": text, "code": text, "node": text,
+                "map": count, "slot": count,
+                "retryable": { "type": "boolean" },
+                "outcome": { "enum": ["not_applied", "unknown"] },
+            },
+        },
+        "KeyPage": {
+            "type": "object",
+            "required": ["keys", "next"],
+            "properties": {
+                "keys": {
+                    "type": "array",
+                    "items": { "type": "object", "properties": { "key": text, "key_b64": base64 } },
+                },
+                "next": { "type": ["string", "null"] },
+            },
+        },
+        "Namespaces": list_of("namespaces", "Namespace"),
+        "Namespace": {
+            "type": "object",
+            "required": ["name", "id", "quota", "default_ttl", "eviction", "ack"],
+            "properties": {
+                "name": text, "id": count, "quota": { "type": ["integer", "null"] }, "default_ttl": duration,
+                "eviction": { "type": "boolean" }, "ack": text, "entries": count, "used_bytes": count,
+            },
+        },
+        "BatchResults": list_of("results", "BatchResult"),
+        "BatchResult": {
+            "type": "object",
+            "required": ["status"],
+            "properties": {
+                "status": count, "version": text, "value": text, "value_b64": base64,
+                "content_type": text, "content_encoding": text,
+                "problem": { "$ref": "#/components/schemas/Problem" },
+            },
+        },
+        "Node": {
+            "type": "object",
+            "required": ["node", "version", "uptime_s", "memory"],
+            "properties": {
+                "node": text, "version": text, "run_id": text, "role": { "enum": ["leader", "voter", "observer", null] },
+                "state": { "enum": ["joining", "standby", "active", "draining", "witness", "removed"] },
+                "uptime_s": count, "workers": count, "connections": count, "entries": count,
+                "memory": { "type": "object" }, "engine": { "type": "object" }, "value_len_max": count,
+                "listeners": { "type": ["object", "null"] }, "health": { "type": ["object", "null"] },
+            },
+        },
+    });
+    schemas.as_object().cloned().unwrap_or_default()
+}
+
+/// What answers about operations bring.
+fn operations() -> Map<String, Value> {
+    let text = json!({ "type": "string" });
+    let base64 = json!({ "type": "string", "contentEncoding": "base64" });
+    let bytes = json!({ "type": "object", "properties": { "value": text, "value_b64": base64 } });
+    let count = json!({ "type": "integer", "minimum": 0 });
+    let known = json!({ "type": ["integer", "null"], "minimum": 0 });
+    let schemas = json!({
+        "Operations": list_of("operations", "Operation"),
+        "Operation": {
+            "type": "object",
+            "required": ["id", "kind", "state", "slots_done", "slots_total"],
+            "properties": {
+                "id": text, "kind": { "enum": ["clear", "add", "drain", "remove", "weight", "zone", "settings", "rebalance"] },
+                "namespace": text, "prefix": bytes, "node": { "type": ["string", "null"] }, "slots_lost": count,
+                "state": { "enum": ["running", "done", "cancelled"] },
+                "warnings": {
+                    "type": "array", "items": text,
+                    "description": "what a change risks: fewer copies than replicas afterwards, or that a node removed as dead goes on serving while auto_reset is off",
+                },
+                "cannot_cancel": { "type": ["string", "null"], "description": "why it cannot be taken back any more" },
+                "slots_done": count, "slots_total": count, "deleted": count,
+                "started_ms": count, "elapsed_ms": count,
+                "remaining_ms": known, "bytes_done": known, "bytes_total": known, "bytes_per_s": known,
+                "phase": { "enum": ["deciding", "copying", "handing_over", "ending", null] },
+            },
+        },
+    });
+    schemas.as_object().cloned().unwrap_or_default()
+}
+
+/// What answers about the cluster bring.
+fn cluster() -> Map<String, Value> {
+    let text = json!({ "type": "string" });
+    let count = json!({ "type": "integer", "minimum": 0 });
+    let texts = json!({ "type": "array", "items": text });
+    let schemas = json!({
+        "Cluster": {
+            "type": "object",
+            "required": ["index", "settings", "nodes"],
+            "properties": {
+                "index": count, "id": text, "settings": { "type": "object" },
+                "served": count, "replicated": count, "degraded": count, "moving": count,
+                "nodes": { "type": "array", "items": { "$ref": "#/components/schemas/ClusterNode" } },
+                "slots": { "type": "array", "items": { "$ref": "#/components/schemas/SlotRange" } },
+                "packed": {
+                    "type": "object", "required": ["owners", "slots"],
+                    "properties": {
+                        "owners": { "type": "array", "items": { "type": "array", "items": { "type": ["integer", "null"] } } },
+                        "slots": { "type": "string", "contentEncoding": "base64" },
+                    },
+                },
+            },
+        },
+        "ClusterNode": {
+            "type": "object",
+            "required": ["id", "name", "alive", "state"],
+            "properties": {
+                "id": count, "name": text, "incarnation": count, "alive": { "type": "boolean" },
+                "state": { "enum": ["standby", "active", "draining", "witness", "removed"] }, "weight": { "type": "number" }, "zone": text,
+                "memory_bytes": { "type": "integer", "minimum": 0, "description": "what entries could take when the node was started" }, "peer": texts, "http": texts, "resp": texts, "resp_cluster": texts, "primaries": count, "copies": count,
+            },
+        },
+        "SlotRange": {
+            "type": "object",
+            "required": ["first", "last", "primary", "replicas"],
+            "properties": {
+                "first": count, "last": count, "primary": { "type": ["integer", "null"] },
+                "replicas": { "type": "array", "items": count }, "filling": { "type": "array", "items": count },
+            },
+        },
+        "Rebalance": { "anyOf": [
+            { "$ref": "#/components/schemas/Operation" },
+            { "$ref": "#/components/schemas/RebalancePlan" },
+        ] },
+        "RebalancePlan": {
+            "type": "object",
+            "required": ["index", "slots", "bytes", "hand_overs", "moves"],
+            "properties": {
+                "index": count, "slots": count, "bytes": count, "hand_overs": count,
+                "imbalance_before": { "type": "number" }, "imbalance_after": { "type": "number" },
+                "moves": { "type": "array", "items": { "type": "object", "properties": {
+                    "from": { "type": ["string", "null"] }, "to": text, "slots": count, "bytes": count,
+                } } },
+            },
+        },
+        "Location": {
+            "type": "object",
+            "required": ["slot", "index", "primary", "replicas"],
+            "properties": {
+                "slot": count, "index": count, "natural": texts, "why": text,
+                "primary": { "anyOf": [{ "$ref": "#/components/schemas/ClusterNode" }, { "type": "null" }] },
+                "replicas": { "type": "array", "items": { "$ref": "#/components/schemas/ClusterNode" } },
+            },
+        },
+    });
+    schemas.as_object().cloned().unwrap_or_default()
+}
+
+/// What answers about load bring.
+fn load() -> Map<String, Value> {
+    let text = json!({ "type": "string" });
+    let count = json!({ "type": "integer", "minimum": 0 });
+    let rate = json!({ "type": "number", "minimum": 0 });
+    let schemas = json!({
+        "Load": {
+            "type": "object",
+            "required": ["windows_s", "imbalance", "nodes", "slots"],
+            "properties": {
+                "windows_s": { "type": "array", "items": count }, "imbalance": { "type": ["number", "null"] },
+                "untold": { "type": "array", "items": text },
+                "nodes": { "type": "array", "items": { "$ref": "#/components/schemas/LoadRates" } },
+                "slots": { "type": "array", "items": { "$ref": "#/components/schemas/LoadRates" } },
+            },
+        },
+        "HotKeys": {
+            "type": "object",
+            "required": ["requests", "bytes"],
+            "properties": {
+                "requests": { "type": "array", "items": { "$ref": "#/components/schemas/HotKey" } },
+                "bytes": { "type": "array", "items": { "$ref": "#/components/schemas/HotKey" } },
+            },
+        },
+        "HotKey": {
+            "type": "object",
+            "required": ["namespace", "node", "per_s", "error_per_s"],
+            "properties": {
+                "key": text, "key_b64": { "type": "string", "contentEncoding": "base64" }, "namespace": text, "node": text,
+                "per_s": rate, "error_per_s": rate,
+            },
+        },
+        "LoadRates": {
+            "type": "object",
+            "required": ["reads_per_s", "writes_per_s", "cpu"],
+            "properties": {
+                "name": text, "weight": rate, "slot": count, "node": text, "entries": count, "bytes": count,
+                "reads_per_s": rate, "writes_per_s": rate, "misses_per_s": rate, "elsewhere_per_s": rate,
+                "bytes_in_per_s": rate, "bytes_out_per_s": rate, "cpu": rate,
+                "long": { "$ref": "#/components/schemas/LoadRates" },
+            },
+        },
+    });
+    schemas.as_object().cloned().unwrap_or_default()
+}
+
+/// What answers about the balancer bring.
+fn balancer() -> Map<String, Value> {
+    let text = json!({ "type": "string" });
+    let count = json!({ "type": "integer", "minimum": 0 });
+    let rate = json!({ "type": "number", "minimum": 0 });
+    let mut tuning = balancer_settings();
+    tuning["properties"]["placed_slots"] = count.clone();
+    let means = json!({ "enum": ["nothing", "hand-overs", "copies"] });
+    let alternative =
+        json!({ "type": "object", "properties": { "means": means, "most": rate, "bytes": count } });
+    let schemas = json!({
+        "Balancer": tuning,
+        "Decisions": list_of("decisions", "Decision"),
+        "Decision": {
+            "type": "object",
+            "required": ["number", "at_ms", "cause", "before", "chosen", "refused", "nodes", "moves", "measured", "text"],
+            "properties": {
+                "number": count, "at_ms": count, "cause": { "enum": ["load", "memory"] }, "before": rate, "text": text,
+                "chosen": alternative, "refused": { "type": "array", "items": alternative },
+                "nodes": { "type": "array", "items": { "type": "object" } }, "moves": { "type": "array", "items": { "type": "object" } },
+                "heaviest_slot": { "type": ["integer", "null"] }, "measured": { "type": ["number", "null"] }, "disturbed": { "type": "boolean" }, "given_up": { "type": "boolean" }, "cancelled": { "type": "boolean" },
+            },
+        },
+        "BalancerPlan": {
+            "type": "object",
+            "required": ["enabled", "due", "imbalance", "nodes", "decision", "why"],
+            "properties": {
+                "enabled": { "type": "boolean" }, "due": { "type": "boolean" }, "imbalance": rate, "why": text,
+                "nodes": { "type": "array", "items": { "type": "object", "properties": { "node": text, "load": rate } } },
+                "decision": { "$ref": "#/components/schemas/Decision" },
+            },
+        },
+        "Reason": {
+            "type": "object",
+            "required": ["load", "why", "decisions"],
+            "properties": {
+                "node": { "type": ["string", "null"] }, "slot": count, "load": { "type": ["number", "null"] }, "why": text,
+                "decisions": { "type": "array", "items": { "$ref": "#/components/schemas/Decision" } },
+            },
+        },
+    });
+    schemas.as_object().cloned().unwrap_or_default()
+}

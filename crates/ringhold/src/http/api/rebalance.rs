@@ -1,0 +1,90 @@
+//! `POST /v1/cluster/rebalance`: what placement would move, and that it is moved.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use hyper::http::request::Parts;
+use ringhold_cluster::leader::target::Goal;
+use ringhold_cluster::map::Map;
+use ringhold_types::id::Member;
+use ringhold_types::slot::Slot;
+use serde_json::{Value, json};
+
+use super::cluster_change::Change;
+use super::move_progress::SlotLens;
+use crate::http::routes::{Reply, State, json_reply};
+use crate::http::server::long_uri;
+
+impl State {
+    /// Answers the plan, or follows it to its end.
+    pub(crate) async fn rebalance(self: &Arc<Self>, parts: &Parts) -> Reply {
+        let is_dry = match long_uri::query(parts) {
+            "" | "dry_run=false" => false,
+            "dry_run=true" => true,
+            _ => return self.problem(400, "bad-parameter", "a rebalance knows dry_run=true"),
+        };
+        let Some(view) = self.shared.board.view() else { return self.no_member() };
+        if is_dry {
+            return json_reply(&plan_json(&view.map, &self.slot_lens(&view.map)));
+        }
+        // The leader works on the plan by itself.
+        let change = Change { kind: "rebalance", node: None, first: vec![], last: None, lost: 0 };
+        self.change(change).await
+    }
+}
+
+/// What moves from whom to whom. Of a slot that this node has no copy of, the mean of the others counts for its bytes.
+fn plan_json(map: &Map, lens: &SlotLens) -> Value {
+    let goal = Goal::of(map);
+    let mut moves: BTreeMap<(Option<Member>, Member), (u64, u64)> = BTreeMap::new();
+    let mut hand_overs = 0;
+    for slot in Slot::all() {
+        let (config, wanted) = (map.slot(slot), goal.owners(slot));
+        hand_overs += u64::from(config.primary != wanted.first().copied());
+        let mut leaving = config.isr.iter().copied().filter(|member| !wanted.contains(member));
+        for &to in wanted.iter().filter(|member| !config.isr.contains(member)) {
+            let (slots, len) = moves.entry((leaving.next(), to)).or_default();
+            *slots += 1;
+            *len += lens.of(slot);
+        }
+    }
+    let name = |member: Member| map.node(member.node).map(|record| record.name.to_string());
+    let (mut slots, mut bytes) = (0, 0);
+    let rows: Vec<Value> = moves
+        .into_iter()
+        .map(|((from, to), (count, len))| {
+            slots += count;
+            bytes += len;
+            json!({ "from": from.and_then(name), "to": name(to), "slots": count, "bytes": len })
+        })
+        .collect();
+    json!({
+        "index": map.idx.0,
+        "slots": slots,
+        "bytes": bytes,
+        "hand_overs": hand_overs,
+        "imbalance_before": imbalance(map, |slot| map.slot(slot).isr.iter().copied().collect()),
+        "imbalance_after": imbalance(map, |slot| goal.owners(slot).to_vec()),
+        "moves": rows,
+    })
+}
+
+/// The copies of the node that has most for its weight, over the mean; 1 is even.
+fn imbalance(map: &Map, owners: impl Fn(Slot) -> Vec<Member>) -> f64 {
+    let mut copies: BTreeMap<Member, f64> = BTreeMap::new();
+    for owner in Slot::all().flat_map(owners) {
+        *copies.entry(owner).or_default() += 1.0;
+    }
+    let weight = |member: &Member| {
+        let record = map.node(member.node).filter(|record| record.takes_data());
+        record.map(|record| f64::from(record.announced.weight.hundredths()))
+    };
+    let takers = map.nodes().filter(|(_, record)| record.takes_data());
+    let weights: f64 = takers.map(|(_, it)| f64::from(it.announced.weight.hundredths())).sum();
+    let all: f64 = copies.values().sum();
+    let of_mean = |(member, count): (&Member, &f64)| {
+        let share = all * weight(member)? / weights;
+        Some((count / share * 1000.0).round() / 1000.0)
+    };
+    copies.iter().filter_map(of_mean).fold(1.0, f64::max)
+}

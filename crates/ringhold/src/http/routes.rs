@@ -1,0 +1,354 @@
+//! The routes that workers do not serve, and the way of the others to [`Local`].
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use hyper::body::Incoming;
+use hyper::header::{
+    ALLOW, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderName, HeaderValue, ORIGIN, RETRY_AFTER,
+};
+use hyper::http::request::Parts;
+use hyper::http::uri::Authority;
+use hyper::{Method, Request, Response, StatusCode};
+use parking_lot::Mutex;
+use ringhold_cluster::map::Map;
+use ringhold_cluster::map::health::SlotCounts;
+use ringhold_node::commands::http::refusal_of_access;
+use ringhold_node::shard::invalidation::Questions;
+use ringhold_store::hash::HashSeed;
+use ringhold_types::time::Now;
+use ringhold_wire::http::encode::problem;
+use ringhold_wire::http::routes::{self, Resource, name_of};
+use serde_json::Value;
+
+use super::api::operations::Operations;
+use super::api::{metrics, openapi, pages};
+use super::local_dispatch::{Local, host_of};
+use super::server::body::Answer;
+use super::server::body_budget::Shares;
+use super::server::long_uri;
+use super::server::read_body::Gathered;
+use super::server::upload::Upload;
+use crate::clock::Clock;
+use crate::shared::Shared;
+
+/// What all requests of the control plane share.
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) shared: Arc<Shared>,
+    pub(super) local: Arc<Local>,
+    clock: Mutex<Clock>,
+    pub(super) bodies: Shares,
+    pub(super) operations: Arc<Operations>,
+    /// About what was changed.
+    pub(super) questions: Questions,
+}
+
+pub(super) type Reply = Response<Answer>;
+
+impl State {
+    pub(super) fn new(local: Arc<Local>, bodies_len_max: usize) -> Self {
+        let shared = Arc::clone(&local.shared);
+        let clock = Mutex::new(Clock::start());
+        let operations = Arc::new(Operations::new(&shared.node.name));
+        let told = Arc::clone(&operations);
+        shared.node.operations.told_by(move |cancelled, now| {
+            if let Some(operation) = told.get(cancelled) {
+                operation.cancel();
+            }
+            told.json(now).iter().map(Value::to_string).collect()
+        });
+        let bodies = Shares::new(bodies_len_max);
+        // Another process has another number.
+        let questions = Questions::new(HashSeed::new(0).hash(shared.node.run_id.as_bytes()));
+        Self { shared, local, clock, bodies, operations, questions }
+    }
+
+    /// Counts a connection that is gone.
+    pub(super) fn left(&self) {
+        self.shared.left();
+    }
+
+    pub(super) fn now(&self) -> Now {
+        self.clock.lock().now()
+    }
+
+    /// A clock that goes on from where this one is.
+    pub(super) fn clock(&self) -> Clock {
+        self.clock.lock().clone()
+    }
+
+    /// Answers a request, whatever it is.
+    pub(super) async fn answer(
+        self: &Arc<Self>,
+        request: Request<Incoming>,
+    ) -> Result<Reply, Infallible> {
+        let (parts, body) = Upload::of(request);
+        let mut reply = self.route(&parts, body).await;
+        let headers = reply.headers_mut();
+        let is_new = !headers.contains_key("ringhold-node");
+        if is_new && let Ok(name) = HeaderValue::from_str(&self.shared.node.name) {
+            headers.insert(HeaderName::from_static("ringhold-node"), name);
+            let map = HeaderValue::from(self.shared.node.newest.idx());
+            headers.insert(HeaderName::from_static("ringhold-map"), map);
+        }
+        Ok(reply)
+    }
+
+    async fn route(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
+        let resource = routes::resource(long_uri::path(parts));
+        if let Some(Resource::Key { .. }) = resource {
+            return self.key(parts, body).await;
+        }
+        let is_health = matches!(resource, Some(Resource::Live | Resource::Ready));
+        if let Some(refusal) = self.refused(parts, is_health) {
+            return refusal;
+        }
+        let Some(resource) = resource else {
+            return self.problem(404, "no-such-route", "nothing is served at this path");
+        };
+        let is_read = matches!(parts.method, Method::GET | Method::HEAD);
+        let is_post = parts.method == Method::POST;
+        match resource {
+            Resource::Live if is_read => plain("text/plain", "ok\n".to_owned()),
+            Resource::Ready if is_read => self.ready(parts),
+            Resource::Front if is_read => self.front(parts),
+            Resource::Metrics if is_read => {
+                plain(metrics::CONTENT_TYPE, metrics::text(&self.shared, self.now()))
+            }
+            Resource::OpenApi if is_read => plain("application/json", openapi::text()),
+            Resource::Node if is_read => json_reply(&self.node()),
+            Resource::Changes if is_read => self.changes(parts),
+            Resource::Keys { namespace } => self.keys_of(namespace, parts).await,
+            Resource::Namespaces if is_read => self.namespaces(),
+            Resource::Namespace(name) if is_read => self.namespace(&name_of(name)),
+            Resource::Namespace(name) if parts.method == Method::PUT => {
+                self.put_namespace(&name_of(name), parts, body).await
+            }
+            Resource::Namespace(name) if parts.method == Method::DELETE => {
+                self.delete_namespace(&name_of(name)).await
+            }
+            Resource::Cluster if is_read => self.cluster(parts).await,
+            Resource::Cluster | Resource::ClusterNodes | Resource::ClusterNode(_) => {
+                self.operate(resource, parts, body).await
+            }
+            Resource::ForceTakeover if is_post => self.force_takeover(parts).await,
+            Resource::Events if is_read => self.events(parts),
+            Resource::Rebalance if is_post => self.rebalance(parts).await,
+            Resource::Balancer(part) => self.balancer(part, parts, body).await,
+            Resource::Load { is_by_key } if is_read => self.load(is_by_key, parts).await,
+            Resource::Locate(key) if is_read => self.locate(key),
+            Resource::Batch if is_post => self.batch(parts, body).await,
+            Resource::Operations if is_read => self.all_operations().await,
+            Resource::Operation(id) if is_read || parts.method == Method::DELETE => {
+                self.operation(id, parts).await
+            }
+            Resource::Key { .. }
+            | Resource::Batch
+            | Resource::Namespaces
+            | Resource::Namespace(_)
+            | Resource::Events
+            | Resource::Rebalance
+            | Resource::Load { .. }
+            | Resource::Locate(_)
+            | Resource::ForceTakeover
+            | Resource::Operations
+            | Resource::Operation(_)
+            | Resource::Node
+            | Resource::Changes
+            | Resource::Live
+            | Resource::Ready
+            | Resource::Metrics
+            | Resource::OpenApi
+            | Resource::Front => self.not_allowed(long_uri::path(parts)),
+        }
+    }
+
+    /// The keys of a namespace, listed or deleted.
+    async fn keys_of(self: &Arc<Self>, namespace: Option<&str>, parts: &Parts) -> Reply {
+        match (self.named(namespace), &parts.method) {
+            (None, _) => self.no_such_namespace(),
+            (Some((id, _)), &Method::GET | &Method::HEAD) => self.list(id, parts).await,
+            (Some(named), &Method::DELETE) => self.clear(named, parts).await,
+            (Some(_), _) => self.not_allowed(long_uri::path(parts)),
+        }
+    }
+
+    /// An operation of any node; with `DELETE` it ends.
+    async fn operation(&self, id: &str, parts: &Parts) -> Reply {
+        if let Some(told) = self.others_operation(id, parts).await {
+            return told;
+        }
+        let is_to_end = parts.method == Method::DELETE;
+        let Some(operation) = self.operations.get(id) else {
+            return self.problem(
+                404,
+                "no-such-operation",
+                "it never was, or ended long ago, or its node did",
+            );
+        };
+        if !is_to_end {
+            return json_reply(&operation.json(self.now()));
+        }
+        if !operation.cancel() {
+            return self.nothing_to_cancel();
+        }
+        self.cancelled(&operation.json(self.now()))
+    }
+
+    /// Answers who has cancelled an operation, given what it is since.
+    pub(super) fn cancelled(&self, operation: &Value) -> Reply {
+        match operation["cannot_cancel"].as_str() {
+            Some(why) => self.problem(409, "cannot-cancel", why),
+            None => json_reply(operation),
+        }
+    }
+
+    pub(super) fn nothing_to_cancel(&self) -> Reply {
+        self.problem(409, "operation-ended", "there is nothing left to cancel")
+    }
+
+    pub(super) fn refused(&self, parts: &Parts, is_health: bool) -> Option<Reply> {
+        let field = |name| parts.headers.get(name).map(HeaderValue::as_bytes);
+        let refusal = refusal_of_access(
+            host_of(parts),
+            field(ORIGIN),
+            field(AUTHORIZATION),
+            &self.shared.node,
+        )?;
+        // Health is never behind a password.
+        if is_health && refusal.status == 401 {
+            return None;
+        }
+        let mut reply = self.problem(refusal.status, refusal.code, refusal.detail);
+        if refusal.status == 401 {
+            let name = HeaderName::from_static("www-authenticate");
+            reply.headers_mut().insert(name, HeaderValue::from_static("Bearer"));
+        }
+        Some(reply)
+    }
+
+    fn problem_text(&self, status: u16, code: &str, detail: &str) -> String {
+        let node = &self.shared.node;
+        problem((status, code, detail), (&node.name, node.newest.idx()), None)
+    }
+
+    pub(super) fn problem_json(&self, status: u16, code: &str, detail: &str) -> Value {
+        let text = self.problem_text(status, code, detail);
+        serde_json::from_str(&text).unwrap_or(Value::Null)
+    }
+
+    pub(super) fn problem(&self, status: u16, code: &str, detail: &str) -> Reply {
+        let text = self.problem_text(status, code, detail);
+        let mut reply = plain("application/problem+json", text);
+        *reply.status_mut() =
+            StatusCode::from_u16(status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        if status == 503 {
+            reply.headers_mut().insert(RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        reply
+    }
+
+    pub(super) fn not_allowed(&self, path: &str) -> Reply {
+        let mut reply = self.problem(405, "method-not-allowed", "this path knows other methods");
+        if let Ok(allow) = HeaderValue::from_str(&allowed(path)) {
+            reply.headers_mut().insert(ALLOW, allow);
+        }
+        reply
+    }
+
+    fn ready(&self, parts: &Parts) -> Reply {
+        let node = &self.shared.node;
+        let view = self.shared.board.view();
+        let is_leaving = view.as_ref().is_some_and(|view| {
+            let record = view.map.node(view.me.node);
+            record.is_some_and(|record| record.state.gives_up())
+        });
+        if is_leaving || node.process.is_draining.load(Relaxed) {
+            return self.problem(503, "draining", "the node stops: use another one");
+        }
+        let mut text = "ready\n".to_owned();
+        if long_uri::query(parts).starts_with("verbose") {
+            let most = node.tunables.connections_max.load(Relaxed);
+            text = format!(
+                "workers: {}\nconnections: {} of {most}\nmemory: {} of {} bytes\n{}{text}",
+                node.workers,
+                node.connections(),
+                node.budget.used(),
+                node.budget.limit(),
+                view.map(|view| self.missing(&view.map)).unwrap_or_default(),
+            );
+        }
+        plain("text/plain", text)
+    }
+
+    /// What the cluster misses, in lines.
+    fn missing(&self, map: &Map) -> String {
+        let slots = format!("degraded slots: {}\n", SlotCounts::of(map).degraded);
+        match self.shared.board.keepers().missing_voters(map) {
+            Some(voters) => format!("{slots}missing voters: {voters}\n"),
+            None => slots,
+        }
+    }
+
+    fn front(&self, parts: &Parts) -> Reply {
+        let authority = parts.uri.authority().map(Authority::as_str);
+        let host = parts.headers.get(HOST).and_then(|host| host.to_str().ok()).or(authority);
+        let page = pages::front(&self.shared.node, host.unwrap_or("localhost:7380"));
+        let mut reply = plain("text/html; charset=utf-8", page);
+        let policy = "default-src 'none'; style-src 'unsafe-inline'; frame-ancestors 'none'";
+        reply.headers_mut().insert(
+            HeaderName::from_static("content-security-policy"),
+            HeaderValue::from_static(policy),
+        );
+        reply
+    }
+
+    /// The body of a request that brings JSON, of at most `len_max` bytes.
+    pub(super) async fn json_body(
+        &self,
+        parts: &Parts,
+        body: Upload,
+        len_max: usize,
+    ) -> Result<Gathered<'_>, Reply> {
+        let is_json = parts.headers.get(CONTENT_TYPE).is_none_or(|content_type| {
+            let essence = content_type.to_str().unwrap_or_default().split(';').next();
+            // The second is what `curl --data` says unasked.
+            ["application/json", "application/x-www-form-urlencoded"]
+                .iter()
+                .any(|known| essence.is_some_and(|e| e.trim().eq_ignore_ascii_case(known)))
+        });
+        if !is_json {
+            return Err(self.problem(415, "not-json", "send the body as application/json"));
+        }
+        self.gather(body, len_max).await.map_err(|error| {
+            let detail = format!("the body is over {len_max} bytes");
+            self.not_gathered(error, "body-too-large", &detail)
+        })
+    }
+}
+
+/// The methods of a path, for 405; who answers GET answers HEAD.
+fn allowed(path: &str) -> String {
+    let mut methods: Vec<&str> = routes::of(path).map(|route| route.method).collect();
+    if methods.contains(&"get") {
+        methods.push("head");
+    }
+    methods.join(", ").to_ascii_uppercase()
+}
+
+fn plain(content_type: &'static str, text: String) -> Reply {
+    let mut reply = Response::new(Answer::from(text));
+    let headers = reply.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    headers.insert(
+        HeaderName::from_static("x-content-type-options"),
+        HeaderValue::from_static("nosniff"),
+    );
+    reply
+}
+
+pub(super) fn json_reply(value: &Value) -> Reply {
+    plain("application/json", format!("{value}\n"))
+}

@@ -1,0 +1,106 @@
+//! The target of a request, however long: one that hyper cannot hold is kept beside it.
+//!
+//! A key of 65,535 bytes takes up to three times as many when it is percent-encoded, and a path of hyper has 65,534 at most. So
+//! a longer one is taken out of the head before hyper sees it, and goes with the request as an extension. Everything here
+//! asks for a path or a query by these functions, never of the request itself.
+
+use hyper::Uri;
+use hyper::http::request::Parts;
+
+/// The longest target that hyper takes, in bytes.
+const LEN_MAX: usize = 65_534;
+/// Longer ones are looked at in pieces of so many bytes.
+const PIECE_LEN: usize = 32 * 1024;
+
+/// A target that is longer than hyper takes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LongTarget(pub(crate) Box<str>);
+
+/// The path and query of a request.
+pub(crate) fn target(parts: &Parts) -> &str {
+    match parts.extensions.get::<LongTarget>() {
+        Some(LongTarget(long)) => long,
+        None => parts.uri.path_and_query().map_or("/", |target| target.as_str()),
+    }
+}
+
+/// The path of a request.
+pub(crate) fn path(parts: &Parts) -> &str {
+    let target = target(parts);
+    target.split_once('?').map_or(target, |(path, _)| path)
+}
+
+/// The query of a request; empty when there is none.
+pub(crate) fn query(parts: &Parts) -> &str {
+    target(parts).split_once('?').map_or("", |(_, query)| query)
+}
+
+/// Where the target of the request that `head` begins with stands.
+fn place_of(head: &[u8]) -> Option<std::ops::Range<usize>> {
+    let start = head.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
+    let line = head[start..].split(|&byte| byte == b'\n').next()?;
+    let from = start + line.iter().position(|&byte| byte == b' ')? + 1;
+    let len = head[from..start + line.len()].iter().position(|&byte| byte == b' ')?;
+    Some(from..from + len)
+}
+
+/// Whether the target of the request that `head` begins with is one that hyper takes, but for its length: it knows fewer
+/// characters.
+pub(crate) fn is_sound(head: &[u8]) -> bool {
+    let bytes = place_of(head).map_or(&[][..], |place| &head[place]);
+    if bytes.len() <= LEN_MAX {
+        return Uri::try_from(bytes).is_ok();
+    }
+    let Ok(target) = std::str::from_utf8(bytes) else { return false };
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    target.starts_with('/') && are_sound("/", path) && are_sound("/?", query)
+}
+
+fn are_sound(before: &str, mut text: &str) -> bool {
+    while !text.is_empty() {
+        let (piece, rest) = text.split_at(text.floor_char_boundary(PIECE_LEN));
+        if Uri::try_from(format!("{before}{piece}")).is_err() {
+            return false;
+        }
+        text = rest;
+    }
+    true
+}
+
+/// Takes a target that hyper does not hold out of the sound head that `bytes` has from `at` on, and leaves `/` in its place.
+pub(crate) fn take_long(bytes: &mut Vec<u8>, at: usize) -> Option<LongTarget> {
+    let place = place_of(&bytes[at..]).filter(|place| place.len() > LEN_MAX)?;
+    let place = at + place.start..at + place.end;
+    let long = String::from_utf8(bytes.splice(place, *b"/").collect()).ok()?;
+    Some(LongTarget(long.into()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_target_is_judged_by_its_characters_not_by_its_length() {
+        let head = |target: &str| format!("\r\nGET {target} HTTP/1.1\r\nHost: a b\r\n\r\n");
+        let long = "é".repeat(50_000);
+        for (target, is_good) in [
+            ("/a?b=c".to_owned(), true),
+            ("/a<b".to_owned(), false),
+            (format!("/{long}"), true),
+            (format!("/{long}?a=?/{long}"), true),
+            (format!("/{long}<"), false),
+            (format!("/a?{long}<"), false),
+            (format!("x{long}"), false),
+        ] {
+            assert_eq!(is_sound(head(&target).as_bytes()), is_good, "{:.20}", target);
+            let mut bytes = head(&target).into_bytes();
+            let taken = if is_good { take_long(&mut bytes, 2) } else { None };
+            if target.len() > LEN_MAX && is_good {
+                assert_eq!(taken, Some(LongTarget(target.into())));
+                assert_eq!(bytes, head("/").into_bytes());
+            } else {
+                assert_eq!((taken, bytes), (None, head(&target).into_bytes()));
+            }
+        }
+    }
+}

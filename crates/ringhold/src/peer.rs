@@ -1,0 +1,9 @@
+//! Node-to-node I/O: peer connections, their readers and writers, and the shared outbox.
+
+pub(crate) mod connection;
+pub(crate) mod connections;
+pub(crate) mod dns;
+pub(crate) mod outbox;
+pub(crate) mod replication_reader;
+pub(crate) mod request_reader;
+pub(crate) mod writer;

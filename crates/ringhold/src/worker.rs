@@ -1,0 +1,14 @@
+//! The sockets: listeners and workers.
+
+mod accept;
+mod closing;
+pub(crate) mod connection;
+mod connections;
+pub(crate) mod event_loop;
+mod forwarded;
+pub(crate) mod listen;
+pub(crate) mod mailbox;
+mod peer_readers;
+pub(crate) mod slow_client;
+mod socket;
+mod uring;

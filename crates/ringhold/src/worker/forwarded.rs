@@ -1,0 +1,114 @@
+//! Requests of other members' clients that this worker executes, and the answers of other members to those of its own.
+
+use ringhold_cluster::replication::{Release, Ticket};
+use ringhold_node::buffer_budget::Held;
+use ringhold_node::dispatch::Sessions;
+use ringhold_node::dispatch::forwarded::Guests;
+use ringhold_node::forward_frame::{Frame, GUEST_FIRST, place_of};
+use ringhold_node::session::{Progress, Session};
+use ringhold_node::shard::access::Cells;
+use ringhold_types::id::Member;
+use ringhold_types::time::Now;
+
+use super::connections::Connections;
+use super::event_loop::Worker;
+
+/// All sessions of a worker.
+pub(super) struct Everybody<'a> {
+    pub(super) connections: &'a mut Connections,
+    pub(super) guests: &'a mut Guests,
+}
+
+impl Sessions for Everybody<'_> {
+    #[inline]
+    fn session(&mut self, idx: usize) -> Option<&mut Session> {
+        if idx < GUEST_FIRST {
+            return self.connections.session(idx);
+        }
+        self.guests.session(idx)
+    }
+}
+
+impl Worker {
+    /// Takes a frame of another member: a request to be executed, or an answer.
+    pub(super) fn take_request(&mut self, from: Member, frame: &[u8], now: Now) {
+        match Frame::from_bytes(frame) {
+            Ok(Frame::Ask(ask)) => {
+                let idx = self.guests.admit(from, &ask, now);
+                self.ready.push_back(idx);
+            }
+            Ok(Frame::Answer { ticket, map, outcome }) => {
+                self.turn.answered(ticket, outcome);
+                self.with_session(ticket, |it, number, held| {
+                    it.answered(number, map, outcome, held)
+                });
+            }
+            // A member that speaks another language is not to be understood; its requests end by their time.
+            Err(_) => {}
+        }
+    }
+
+    /// Tells the session that waits with `ticket` of something, and has it looked at if there is something to do.
+    fn with_session(
+        &mut self,
+        ticket: Ticket,
+        tell: impl FnOnce(&mut Session, u32, &Held) -> bool,
+    ) {
+        let (idx, number) = place_of(ticket);
+        let mut everybody =
+            Everybody { connections: &mut self.connections, guests: &mut self.guests };
+        if everybody
+            .session(idx)
+            .is_some_and(|session| tell(session, number, &self.shared.node.held))
+        {
+            self.enqueue(idx);
+        }
+    }
+
+    /// Replies that waited for commits may leave, or will not.
+    pub(super) fn release(&mut self, released: Vec<(Ticket, Release)>) {
+        for (ticket, release) in released {
+            let (idx, number) = place_of(ticket);
+            let mut everybody =
+                Everybody { connections: &mut self.connections, guests: &mut self.guests };
+            let session = everybody.session(idx);
+            match session.map_or(Progress::Nothing, |it| it.released(number, release)) {
+                Progress::Nothing => {}
+                Progress::Some if self.partly.last() == Some(&idx) => {}
+                Progress::Some => self.partly.push(idx),
+                Progress::All => self.enqueue(idx),
+            }
+        }
+    }
+
+    /// A request to another member was not sent.
+    pub(super) fn was_not_sent(&mut self, ticket: Ticket) {
+        self.with_session(ticket, |session, number, _| session.unsent(number));
+    }
+
+    /// What was sent to a member may be lost.
+    pub(super) fn lose(&mut self, to: Member) {
+        for idx in 0..self.connections.end() {
+            if self.connections.session(idx).is_some_and(|session| session.lost(to)) {
+                self.enqueue(idx);
+            }
+        }
+    }
+
+    /// Pass one for a guest: its request is here already.
+    pub(super) fn read_guest(&mut self, idx: usize) {
+        if let Some(session) = self.guests.session(idx) {
+            self.turn.received(&self.shared.node, idx, session, 0);
+        }
+    }
+
+    /// Pass three for a guest: sends its answer, once it is whole.
+    pub(super) fn answer_guest(&mut self, number: usize) {
+        let (shards, node) = (&self.shared.shards, &self.shared.node);
+        match self.guests.answer((&self.turn, number), (shards, node)) {
+            Some((to, frame)) if shards.is_me(to) => shards.request_here(to, frame),
+            Some((to, frame)) => shards.send_request(to, frame),
+            None => self.keep_waiting(self.turn.answer(number).connection),
+        }
+    }
+}

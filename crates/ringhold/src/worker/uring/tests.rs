@@ -1,0 +1,127 @@
+//! Facts about calls for many sockets, where the system has them.
+#![cfg(target_os = "linux")]
+
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::net::UnixStream;
+
+use mio::net::UnixStream as Ours;
+use ringhold_node::forward_frame::GUEST_FIRST;
+use ringhold_node::session::Session;
+use ringhold_types::time::Instant;
+
+use super::*;
+use crate::worker::connection::Connection;
+
+/// What came of an operation: its bytes, or why there are none.
+fn told(outcomes: Outcomes) -> Vec<Option<Result<usize, ErrorKind>>> {
+    let told = |outcome: io::Result<usize>| outcome.map_err(|error| error.kind());
+    outcomes.into_iter().map(|outcome| outcome.map(told)).collect()
+}
+
+fn pairs<const COUNT: usize>() -> [(UnixStream, UnixStream); COUNT] {
+    std::array::from_fn(|_| UnixStream::pair().expect("two sockets"))
+}
+
+#[test]
+fn each_socket_is_received_from_as_if_it_were_alone() {
+    let Some(mut ring) = Ring::open() else { return };
+    let [silent, mut short, mut long, gone, skipped] = pairs();
+    short.1.write_all(b"short").expect("it is open");
+    long.1.write_all(&[b'l'; 100]).expect("it is open");
+    drop(gone.1);
+    let mut buffers = [[0; 10]; 5];
+    let sockets = [
+        Some(silent.0.as_raw_fd()),
+        Some(short.0.as_raw_fd()),
+        Some(long.0.as_raw_fd()),
+        Some(gone.0.as_raw_fd()),
+        None,
+    ];
+    let parts = sockets.into_iter().zip(buffers.iter_mut().map(|buffer| &mut buffer[..]));
+    assert_eq!(
+        told(ring.receive(parts)),
+        [Some(Err(ErrorKind::WouldBlock)), Some(Ok(5)), Some(Ok(10)), Some(Ok(0)), None]
+    );
+    assert_eq!((&buffers[1][..5], &buffers[2]), (&b"short"[..], b"llllllllll"));
+    assert_eq!(long.0.read(&mut [0; 100]).expect("the rest is there"), 90);
+    drop(skipped);
+}
+
+#[test]
+fn each_socket_takes_what_it_has_room_for_and_who_is_gone_harms_nobody() {
+    let Some(mut ring) = Ring::open() else { return };
+    let [mut short, slow, gone] = pairs();
+    drop(gone.1);
+    let long = vec![b'v'; 8 << 20];
+    let parts = [(&short.0, &b"short"[..]), (&slow.0, &long), (&gone.0, b"lost")];
+    let sent = told(ring.send(parts.iter().map(|(to, bytes)| (Some(to.as_raw_fd()), *bytes))));
+    assert_eq!((sent[0], sent[2]), (Some(Ok(5)), Some(Err(ErrorKind::BrokenPipe))));
+    let Some(Ok(taken)) = sent[1] else { panic!("{sent:?}") };
+    assert!(0 < taken && taken < long.len(), "{taken}");
+    let again = told(ring.send(parts[..2].iter().map(|(to, part)| (Some(to.as_raw_fd()), *part))));
+    assert_eq!(again, [Some(Ok(5)), Some(Err(ErrorKind::WouldBlock))]);
+    let mut read = [0; 10];
+    short.1.read_exact(&mut read).expect("both came");
+    assert_eq!(&read, b"shortshort");
+}
+
+#[test]
+fn one_socket_is_left_to_a_call_of_its_own() {
+    let Some(mut ring) = Ring::open() else { return };
+    let [(one, _other)] = pairs();
+    let parts = [(None, &b"a"[..]), (Some(one.as_raw_fd()), b"b")];
+    assert_eq!(told(ring.send(parts.into_iter())), [None, None]);
+}
+
+/// So many connections that are to be read, with their clients.
+fn crowd(count: usize) -> (Connections, Vec<UnixStream>) {
+    let mut connections = Connections::default();
+    let clients = (0..count).map(|_| {
+        let (ours, client) = UnixStream::pair().expect("two sockets");
+        ours.set_nonblocking(true).expect("it is a socket");
+        let stream = Stream::Unix(Ours::from_std(ours));
+        let mut connection = Connection::new(stream, Session::http(), Instant(0));
+        connection.queueing = Queueing::Queued;
+        connections.insert(connection);
+        client
+    });
+    let clients = clients.collect();
+    (connections, clients)
+}
+
+#[test]
+fn what_is_received_with_others_reaches_its_own_connection() {
+    let mut together = Together::open();
+    if together.ring.is_none() {
+        return;
+    }
+    let (mut connections, mut clients) = crowd(70);
+    let text = |idx: usize| vec![u8::try_from(idx).expect("it is small"); 1 + idx * 300];
+    for (idx, client) in clients.iter_mut().enumerate() {
+        client.write_all(&text(idx)).expect("it is open");
+    }
+    // Some stand there twice, as after another connection with their number; in between, requests of other members.
+    let numbers = (0..70).flat_map(|idx| [idx, GUEST_FIRST + idx, idx / 2]);
+    let mut ready: VecDeque<usize> = numbers.collect();
+    let mut buffer = vec![0; READ_LEN];
+    let mut served = 0;
+    while !ready.is_empty() {
+        together.turn_to_next(&ready, ready.len(), &mut connections);
+        let idx = ready.pop_front().expect("there is one");
+        let Some(connection) = connections.get(idx) else { continue };
+        if !connection.leave_queue() {
+            continue;
+        }
+        if idx == 0 {
+            let next = connections.get(1).expect("it is there").stream.read(&mut buffer);
+            let why = next.expect_err("it was received with the first").kind();
+            assert_eq!(why, ErrorKind::WouldBlock);
+        }
+        let stream = &mut connections.get(idx).expect("it is there").stream;
+        let len = together.read(stream, &mut buffer).expect("something came");
+        assert!(buffer[..len] == text(idx), "{len} bytes for {idx}");
+        served += 1;
+    }
+    assert_eq!(served, 70);
+}
