@@ -15,7 +15,7 @@ mod caches;
 mod clock;
 mod hits;
 mod memory;
-#[path = "../../../xtask/src/hit_ratio/requests.rs"]
+#[path = "../../../crates/bench/src/hit_ratio/requests.rs"]
 #[expect(
     dead_code,
     reason = "the same requests as `cargo xtask bench hit-ratio`, which uses more of it"

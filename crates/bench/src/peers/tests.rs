@@ -18,7 +18,7 @@ fn a_free_port_is_not_zero() {
 #[test]
 #[ignore = "needs redis-server and the release build of ringhold, and takes seconds"]
 fn redis_costs_as_much_as_redis() {
-    let tool = crate::tidy::root().join("target/release/ringhold");
+    let tool = crate::root().join("target/release/ringhold");
     let (a, b) = (start_peer(Peer::Redis).unwrap(), start_peer(Peer::Redis).unwrap());
     let row = compare(&tool, &CASES[2], &a, &b, 3, 1).unwrap();
     let median = row["median"].as_f64().unwrap();

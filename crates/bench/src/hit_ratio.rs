@@ -109,7 +109,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
     }
     std::io::stdout().write_all(text.as_bytes())?;
     if let Some(name) = &plan.record {
-        let base = root.join("bench/record").join(name);
+        let base = root.join("target/bench").join(name);
         let commit =
             std::process::Command::new("git").args(["rev-parse", "--short", "HEAD"]).output()?;
         let commit = String::from_utf8_lossy(&commit.stdout).trim().to_owned();

@@ -44,7 +44,7 @@ impl Callers {
         let origin = serve(Arc::clone(&made))?.to_string();
         let start = |_| {
             let mut command = Command::new(std::env::current_exe()?);
-            command.args(["bench", "callers", &origin]).args(nodes);
+            command.args(["callers", &origin]).args(nodes);
             let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
             let told = process.stdout.take().context("it is piped")?;
             Ok((process, BufReader::new(told)))

@@ -1,4 +1,4 @@
-//! What a measurement leaves behind: a page and its figures, in bench/record/.
+//! What a measurement leaves behind: a page and its figures, in target/bench/.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::Context;
 use serde_json::{Value, json};
 
-/// Writes `bench/record/DATE-TOPIC.md` and `.json`. The page opens with `title`, the date, commit, machine and `command`.
+/// Writes `target/bench/DATE-TOPIC.md` and `.json`. The page opens with `title`, the date, commit, machine and `command`.
 pub(crate) fn write(
     root: &Path,
     (topic, title): (&str, &str),
@@ -21,7 +21,7 @@ pub(crate) fn write(
     let page = format!(
         "# {title}, {date}\n\nCommit {commit}; {kernel}; {cpus} CPUs ({model}). `{command}`\n\n{text}"
     );
-    let folder = root.join("bench/record");
+    let folder = root.join("target/bench");
     std::fs::create_dir_all(&folder)?;
     std::fs::write(folder.join(format!("{date}-{topic}.md")), &page)?;
     let all = json!({ "date": date, "commit": commit, "kernel": kernel, "cpus": cpus,
@@ -34,7 +34,7 @@ pub(crate) fn write(
 /// The figures of today's record on this topic, if it is of this commit.
 pub(crate) fn earlier(root: &Path, topic: &str) -> anyhow::Result<Option<Value>> {
     let date = text_of("date", &["+%F"])?;
-    let path = root.join("bench/record").join(format!("{date}-{topic}.json"));
+    let path = root.join("target/bench").join(format!("{date}-{topic}.json"));
     let Ok(text) = std::fs::read_to_string(path) else { return Ok(None) };
     let mut record: Value = serde_json::from_str(&text).context("a record is JSON")?;
     let is_ours = record["commit"] == text_of("git", &["rev-parse", "HEAD"])?;

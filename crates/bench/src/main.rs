@@ -1,0 +1,93 @@
+//! The benchmarks. `cargo xtask bench NAME` builds this program in release mode and runs it.
+
+mod balance;
+mod beside;
+mod client;
+mod clock;
+mod cluster;
+mod engine;
+mod failover;
+mod hit_ratio;
+mod idle;
+mod library;
+mod memory;
+mod operations;
+mod peers;
+mod placement;
+mod record;
+mod servers;
+mod shards;
+mod transports;
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+
+/// The server's allocator, so that the engine is measured with the memory layout it has in production.
+#[global_allocator]
+static ALLOCATOR: ringhold::memory::BlockAllocator = ringhold::memory::BlockAllocator;
+
+const USAGE: &str = "usage: cargo xtask bench peers [--case NAME] [--rounds N] [--secs N]
+       cargo xtask bench engine [--part NAME] [--operations N] [--rounds N]
+       cargo xtask bench failover [--rounds N] [--fault kill|stop|pause|vanish|cut|deaf|mute|link]
+       cargo xtask bench beside
+       cargo xtask bench balance [--part load|shift|spread|memory]
+       cargo xtask bench cluster [--part set|move|latency|map] [--rounds N]
+       cargo xtask bench operations [--rounds N]
+       cargo xtask bench idle [--rounds N] [--rate N]
+       cargo xtask bench library [--rounds N] [--fills N] [--kills N]
+       cargo xtask bench transports [--rounds N]
+       cargo xtask bench memory [--entries N] [--rounds N] [--lens same|other]
+       cargo xtask bench placement [--rounds N]
+       cargo xtask bench hit-ratio [--trace FILE]... [--budget-mib N]... [--cores N] [--record NAME]
+       cargo xtask bench hit-ratio servers --traces FOLDER [--budget-mib N]... [--of whole|growth]";
+
+fn main() -> anyhow::Result<()> {
+    let args: Vec<String> = std::env::args().skip(1).collect();
+    let args: Vec<&str> = args.iter().map(String::as_str).collect();
+    bench(&args)
+}
+
+/// Returns the workspace root.
+fn root() -> PathBuf {
+    let manifest_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
+    manifest_dir.ancestors().nth(2).unwrap_or(manifest_dir).to_path_buf()
+}
+
+fn bench(args: &[&str]) -> anyhow::Result<()> {
+    let root = root();
+    match *args {
+        ["peers", ref flags @ ..] => bench_peers(&root, flags)?,
+        ["engine", ref flags @ ..] => engine::run(&root, engine::Plan::parse(flags)?)?,
+        ["beside"] => beside::run(&root)?,
+        ["balance", ref flags @ ..] => balance::run(&root, balance::parse(flags)?)?,
+        ["cluster", ref flags @ ..] => cluster::run(&root, &cluster::Plan::parse(flags)?)?,
+        ["failover", ref flags @ ..] => failover::run(&root, failover::Plan::parse(flags)?)?,
+        ["operations", ref flags @ ..] => operations::run(&root, operations::parse(flags)?)?,
+        ["idle", ref flags @ ..] => idle::run(&root, idle::Plan::parse(flags)?)?,
+        ["callers", ref addresses @ ..] => library::callers::call(addresses)?,
+        ["library", ref flags @ ..] => library::run(&root, library::Plan::parse(flags)?)?,
+        ["transports", ref flags @ ..] => transports::run(&root, transports::parse(flags)?)?,
+        ["placement", ref flags @ ..] => placement::run(&root, placement::Plan::parse(flags)?)?,
+        ["memory", ref flags @ ..] => memory::run(&root, memory::Plan::parse(flags)?)?,
+        ["hit-ratio", "servers", ref flags @ ..] => {
+            hit_ratio::servers::run(&root, &hit_ratio::servers::Plan::parse(flags)?)?;
+        }
+        ["hit-ratio", ref flags @ ..] => hit_ratio::run(&root, &hit_ratio::Plan::parse(flags)?)?,
+        _ => anyhow::bail!("{USAGE}"),
+    }
+    Ok(())
+}
+
+fn bench_peers(root: &Path, flags: &[&str]) -> anyhow::Result<()> {
+    let (mut case, mut rounds, mut secs) = (None, 5, 3);
+    for pair in flags.chunks(2) {
+        match *pair {
+            ["--case", name] => case = Some(name),
+            ["--rounds", count] => rounds = count.parse().context("--rounds")?,
+            ["--secs", count] => secs = count.parse().context("--secs")?,
+            _ => anyhow::bail!("{USAGE}"),
+        }
+    }
+    peers::run(root, case, rounds, secs)
+}
