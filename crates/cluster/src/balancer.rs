@@ -18,10 +18,10 @@ use ringhold_types::id::{MapIdx, Member, NodeId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
-use crate::leader::target::is_complete;
 use crate::map::Map;
 use crate::map::balancing::{Balancing, Cause, Decision, Level, Means, Outcome};
 use crate::map::command::Command;
+use crate::map::health::is_complete;
 use crate::map::slot_set::SlotSet;
 use planner::Scales;
 use report::LoadReport;

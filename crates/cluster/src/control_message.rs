@@ -5,32 +5,14 @@ use std::sync::Arc;
 use ringhold_types::id::{MapIdx, Member};
 
 use crate::balancer::report::LoadReport;
-use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum, encoded_struct};
+use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum};
+use crate::failover::Unheard;
 use crate::failover::detector::Beat;
 use crate::map::Map;
 use crate::map::command::{Batch, Command};
 use crate::meta::message::MetaMessage;
 use crate::meta::observers::Committed;
 use crate::replication::Want;
-
-/// With whom a member is out of contact, of those it exchanges heartbeats with.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unheard {
-    /// Whom it suspects: it does not hear them at all.
-    pub suspects: Vec<Member>,
-    /// Whom it talks to through a third member, around a cut link.
-    pub around: Vec<Member>,
-}
-
-encoded_struct!(Unheard { suspects, around });
-
-impl Unheard {
-    /// Whether the link to `member` is lost, with a way around it or without.
-    #[must_use]
-    pub fn contains(&self, member: Member) -> bool {
-        self.suspects.contains(&member) || self.around.contains(&member)
-    }
-}
 
 /// A message between two nodes that concerns no single slot.
 #[derive(Clone, Debug, PartialEq)]

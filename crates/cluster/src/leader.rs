@@ -19,10 +19,9 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::balancer::Balancer;
 use crate::balancer::report::LoadReport;
-use crate::control_message::Unheard;
+use crate::failover::Unheard;
 use crate::failover::arbiter::{Arbiter, FRESH, Ruling};
 use crate::failover::dead_nodes::Deaths;
-use crate::failover::detector::PERIOD;
 use crate::map::Map;
 use crate::map::command::{Batch, Command};
 use crate::map::slot_set::SlotSet;
@@ -31,10 +30,6 @@ use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 use migration::Owning;
 
-/// A metadata lease, as its holder counts it.
-pub const META_LEASE: Duration = Duration::from_secs(10);
-/// A member that was not heard for so long is declared dead.
-pub const META_DEAD: Duration = Duration::from_secs(15);
 /// A metadata lease that was granted so long ago is over by any clock (section 13).
 const LEASE_OVER: Duration = Duration::from_millis(10_800);
 /// Placement gives nothing to a member that was not heard for so long.

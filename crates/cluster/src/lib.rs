@@ -14,3 +14,4 @@ pub mod map;
 pub mod meta;
 pub mod replication;
 pub mod testing;
+pub mod timing;

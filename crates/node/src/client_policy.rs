@@ -30,7 +30,7 @@ use ringhold_types::time::Duration;
 use smallvec::SmallVec;
 
 pub use freshness::{Freshness, Reading, Writing};
-pub use hot_keys::{HOT, Spread};
+pub use hot_keys::Spread;
 pub use table::{Table, TableError};
 
 /// The wait before the second attempt on a node that did nothing; it doubles with each one.

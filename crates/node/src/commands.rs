@@ -29,8 +29,6 @@ mod strings;
 mod transactions;
 mod versions;
 
-use std::borrow::Cow;
-
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::{DATABASES, KEY_LEN_MAX};
@@ -43,11 +41,10 @@ use ringhold_wire::resp::table::{Command, CommandId, Flags};
 
 use crate::args::{Args, LargeArg};
 use crate::client_registry::Unblocked;
-use crate::glob::PatternTooLong;
+use crate::error::{Failure, Fault};
 use crate::number;
 use crate::output::Output;
 use crate::session::Fate;
-use crate::session::reply_queue::Fault;
 use crate::session::resp::{Replies, RespSession};
 use crate::shard::Key;
 use crate::shard::access::{Access, Cells};
@@ -64,12 +61,6 @@ pub use transactions::forget_watched;
 
 /// The most bytes of a client's words that an error repeats, as in Redis.
 const ECHO_LEN_MAX: usize = 128;
-
-/// The longest reply of one command that is put together in memory, in bytes; large values in it count only if it travels
-/// between members.
-pub(crate) const REPLY_LEN_MAX: usize = 64 * 1024 * 1024;
-/// What stands for a reply that is one too many.
-pub(crate) const REPLIES_TOO_LONG: &str = "ERR executed, but the replies would exceed 64 MiB";
 
 /// One command in execution.
 pub struct Call<'a, 'c, C: Cells> {
@@ -485,89 +476,3 @@ fn database(word: &[u8]) -> Result<NamespaceId, Failure> {
 
 /// The longest time to live, in milliseconds: deadlines are stored in 40 bits.
 pub const TTL_MAX_MILLIS: u64 = 10 * 366 * 24 * 60 * 60 * 1000;
-
-/// Why a command failed: the text of the RESP error, its code first.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure(pub Cow<'static, str>);
-
-impl Failure {
-    /// A combination of words that the command does not know.
-    pub const SYNTAX: Self = Self::text("ERR syntax error");
-    /// An argument, or a stored value, that is no signed 64-bit integer.
-    pub const NOT_INTEGER: Self = Self::text("ERR value is not an integer or out of range");
-    /// A counter would leave 64 bits.
-    pub const OVERFLOW: Self = Self::text("ERR increment or decrement would overflow");
-    /// A time to wait that is no integer, or too long.
-    pub const BAD_TIMEOUT: Self = Self::text("ERR timeout is not an integer or out of range");
-    /// A time to wait below zero.
-    pub const NEGATIVE_TIMEOUT: Self = Self::text("ERR timeout is negative");
-    /// No room, and nothing may be evicted.
-    pub const OUT_OF_MEMORY: Self =
-        Self::text("OOM command not allowed when used memory > 'maxmemory'.");
-    /// No room now, but soon.
-    pub const TRY_AGAIN: Self = Self::text("TRYAGAIN there is no room at the moment, try again");
-
-    /// A connection would watch more keys than it may.
-    pub(crate) const TOO_MANY_WATCHED: Self = Self::text("ERR too many watched keys (16384)");
-    /// A client sent what only another member may.
-    const INTERNAL: Self = Self::text("ERR only the nodes of a cluster send this command");
-
-    /// The client would hold more than there is room for; not seen by it, since its command is put off.
-    const NO_ROOM: Self = Self::text("TRYAGAIN no room for the answer");
-
-    /// The command is done in part, and goes on with the next turn; not seen by the client either.
-    const UNFINISHED: Self = Self::text("TRYAGAIN the command goes on");
-
-    /// Whether the command is to be executed again instead of being answered.
-    fn is_put_off(&self) -> bool {
-        *self == Self::NO_ROOM || *self == Self::UNFINISHED
-    }
-
-    /// A failure with a fixed text.
-    #[must_use]
-    pub const fn text(text: &'static str) -> Self {
-        Self(Cow::Borrowed(text))
-    }
-
-    /// A failure whose text was made for this case.
-    #[must_use]
-    pub const fn owned(text: String) -> Self {
-        Self(Cow::Owned(text))
-    }
-
-    /// A number of words that the command does not take, in the words of Redis.
-    #[must_use]
-    pub fn arity(command: &Command) -> Self {
-        Self::owned(format!("ERR wrong number of arguments for '{}' command", command.name))
-    }
-
-    /// A time to live that is not positive or too far away, in the words of Redis.
-    #[must_use]
-    pub fn invalid_expire(command: &str) -> Self {
-        Self::owned(format!("ERR invalid expire time in '{command}' command"))
-    }
-}
-
-impl From<PatternTooLong> for Failure {
-    fn from(PatternTooLong { len, max }: PatternTooLong) -> Self {
-        Self::owned(format!("ERR pattern of {len} bytes exceeds the limit of {max} bytes"))
-    }
-}
-
-impl From<UpdateError> for Failure {
-    fn from(error: UpdateError) -> Self {
-        match error {
-            UpdateError::Full { retry: true } | UpdateError::NeedRoom { .. } => Self::TRY_AGAIN,
-            UpdateError::Full { retry: false } => Self::OUT_OF_MEMORY,
-            UpdateError::TooManySpaces { max } => {
-                Self::owned(format!("ERR there are {max} namespaces with entries already"))
-            }
-            UpdateError::TooLarge { len, max } => Self::owned(format!(
-                "ERR value of {len} bytes exceeds the limit of {max} bytes (--max-value)"
-            )),
-            UpdateError::KeyTooLong { len, max } => {
-                Self::owned(format!("ERR key of {len} bytes exceeds the limit of {max} bytes"))
-            }
-        }
-    }
-}

@@ -26,7 +26,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use ringhold_cluster::replication::Ticket;
-use ringhold_cluster::replication::hot_key_leases::LOAN_MAX;
+use ringhold_cluster::timing::LOAN_MAX;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::VALUE_LEN_CEILING;
@@ -57,9 +57,6 @@ const INPUT_LEN: usize = 16 * READ_LEN;
 const TURN_REQUESTS: usize = 512;
 /// A connection with more unexecuted bytes than this is read and executed apart from the others.
 const SHARED_LEFTOVER_MAX: usize = 4 * READ_LEN;
-/// The longest RESP command, in bytes; a longer one closes its connection. A value that is received into the store's pages
-/// counts nothing.
-pub(crate) const COMMAND_LEN_MAX: usize = 64 * 1024 * 1024;
 /// When a connection's answers of one turn are longer, its further requests wait until they are sent.
 const ANSWER_LEN_MAX: usize = 256 * 1024;
 

@@ -16,7 +16,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::{Instant, Now, UnixTime};
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::node::random_u64;
+use crate::random::random_u64;
 use crate::shards::Shards;
 
 /// After so many writes one looks for entries of its shard that have expired, and at most at so many.

@@ -57,7 +57,7 @@ pub use set::{Always, Conditional, Set};
 
 use crate::clock::{Moment, boot_time};
 use crate::http::Local;
-use crate::node::random_u64;
+use crate::random::random_u64;
 use connection::Broken;
 use endpoint::Link;
 use get_or_load::Flights;

@@ -56,13 +56,14 @@ pub(crate) use status::{Board, Keepers};
 pub use status::{Membership, MembershipEnd, OtherVersion};
 
 use crate::clock::Clock;
-use crate::node::{Doors, random_u64};
+use crate::node::Doors;
 use crate::peer::connections::DIALLED_FROM;
+use crate::random::{random_u64, random_u128};
 use crate::settings::{BrokenLog, Duty, ListenAddress, Settings};
 use crate::shared::Shared;
 use bootstrap::join::Found;
 use bootstrap::listener::Doorkeeper;
-use bootstrap::{Here, Way, is_known_place, random_u128};
+use bootstrap::{Here, Way, is_known_place};
 use disk::{DataDir, Log};
 use member_loop::{Begin, MemberLoop};
 

@@ -43,6 +43,7 @@ pub mod memory;
 mod node;
 mod peer;
 mod process;
+mod random;
 pub mod settings;
 mod shards;
 mod shared;

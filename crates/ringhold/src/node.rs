@@ -30,6 +30,7 @@ use crate::clock::{Clock, thread_cpu_nanos};
 use crate::cluster::{self, Board, Cluster, ClusterError, ClusterSnapshot, Entry, Membership};
 use crate::http::{Control, Local};
 use crate::process;
+use crate::random::random_u64;
 use crate::settings::{ListenAddress, MemoryBy, Settings, SettingsError};
 use crate::shards::Shards;
 use crate::shared::Shared;
@@ -473,19 +474,4 @@ fn port_of(bound: &[Bound]) -> u16 {
 fn run_id() -> io::Result<String> {
     let (high, middle, low) = (random_u64()?, random_u64()?, random_u64()?);
     Ok(format!("{high:016x}{middle:016x}{:08x}", low >> 32))
-}
-
-/// A secret from the system.
-pub(crate) fn random_u64() -> io::Result<u64> {
-    random_bytes().map(u64::from_le_bytes)
-}
-
-/// Random bytes from the system.
-pub(crate) fn random_bytes<const LEN: usize>() -> io::Result<[u8; LEN]> {
-    let mut bytes = [0; LEN];
-    let len = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
-    if len != LEN {
-        return Err(io::Error::other("the system gave too few random bytes"));
-    }
-    Ok(bytes)
 }

@@ -18,10 +18,9 @@ use ringhold_sim::coverage::Shares;
 use ringhold_sim::faults::KindSet;
 use ringhold_sim::minimize::{flags, minimize};
 use ringhold_sim::runner::{Report, run};
-use ringhold_sim::seeds;
 use ringhold_sim::swarm::{Mode, Overrides};
 use ringhold_sim::system::Entry;
-use ringhold_sim::{cluster, selftest};
+use ringhold_sim::{cluster, seeds, selftest};
 
 /// A long run says how far it is after so many seeds.
 const SEEDS_PER_PROGRESS: u64 = 500;

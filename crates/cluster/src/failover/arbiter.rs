@@ -22,13 +22,12 @@ use std::collections::BTreeMap;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
-use crate::control_message::Unheard;
-use crate::failover::detector::PERIOD;
-use crate::failover::neighbors;
+use crate::failover::{Unheard, neighbors};
 use crate::map::Map;
 use crate::map::command::Command;
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
+use crate::timing::PERIOD;
 
 /// How long an accusation of a member that is heard is held.
 pub const HOLD: Duration = Duration::from_millis(250);

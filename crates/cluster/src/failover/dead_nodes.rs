@@ -6,11 +6,11 @@ use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
 use crate::failover::arbiter::FRESH;
-use crate::leader::META_DEAD;
 use crate::map::Map;
 use crate::map::command::Command;
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
+use crate::timing::META_DEAD;
 
 /// A leader whose own tick was later than this counts everybody's silence afresh.
 const LATE: Duration = META_DEAD.checked_div(4).expect("not by zero");

@@ -14,17 +14,14 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::map::view::Leases;
 use crate::testing::mutants::{Rule, without};
+use crate::timing::{DRIFT_THOUSANDTHS, PERIOD};
 
-/// Between two heartbeats to a peer.
-pub const PERIOD: Duration = Duration::from_millis(50);
 /// How long a read lease is, for its holder.
 pub const LEASE: Duration = Duration::from_millis(250);
 /// How long a read lease is, for its grantor.
 pub const GRANT: Duration = Duration::from_millis(275);
 /// Silence for so long makes a suspect.
 pub const DETECT: Duration = Duration::from_millis(500);
-/// Two clocks run at most this much apart, in thousandths.
-pub const DRIFT_THOUSANDTHS: u128 = 40;
 /// The heartbeats whose send time is remembered: answers to older ones are ignored.
 const SENT_MAX: usize = 64;
 /// A tick that is later than this after the one before was late itself: nobody is blamed for a while.

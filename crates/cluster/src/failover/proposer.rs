@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Duration, Instant};
 
-use crate::failover::detector::PERIOD;
 use crate::map::command::{Batch, Command};
 use crate::map::{ISR_MAX, Map};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
+use crate::timing::PERIOD;
 
 /// A member accuses on suspicion only while its last answer of the metadata leader is to a message that it sent within
 /// this.

@@ -3,13 +3,14 @@
 //! The leader plans for itself and may have begun a moment earlier, from another state; both plans come to rest with the
 //! same number of copies on the same nodes. So who waits asks anew now and then what is wanted.
 
-use ringhold_types::id::{Generation, MapIdx, Member};
+use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use super::migration::{Wanted, step, wanted};
+use crate::map::Map;
+use crate::map::health::is_complete;
 use crate::map::slot_set::SlotSet;
-use crate::map::{Config, Map};
 
 /// After so long the goal of a map that has changed is computed anew: the leader may have planned from another state.
 const GOAL_AGE_MAX: Duration = Duration::from_secs(1);
@@ -117,16 +118,4 @@ impl Progress {
             }
         }
     }
-}
-
-/// Whether every slot has its copies, none is on its way, and who takes no data has none.
-pub(crate) fn is_complete(map: &Map) -> bool {
-    let wanted = usize::from(map.settings.replicas).min(map.takers());
-    let is_there = |config: &Config| config.generation > Generation(0);
-    let has_copies = |config: &Config| {
-        !is_there(config) || config.filling.is_empty() && config.isr.len() == wanted
-    };
-    let mut givers = map.nodes().filter(|(_, record)| record.is_alive && !record.takes_data());
-    map.configs().all(|(config, _)| has_copies(config))
-        && givers.all(|(id, record)| map.is_empty_handed(record.member(id)))
 }

@@ -10,16 +10,17 @@ use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant};
 
 use super::target::{Goal, Progress};
-use super::{Lead, LeadOut, META_DEAD, Wish};
-use crate::control_message::Unheard;
+use super::{Lead, LeadOut, Wish};
+use crate::failover::Unheard;
 use crate::failover::arbiter::HOLD;
-use crate::failover::detector::{DETECT, PERIOD};
+use crate::failover::detector::DETECT;
 use crate::failover::proposer::{Accuser, RIGHT};
 use crate::map::command::{Batch, Command};
 use crate::map::node::{Announcement, NodeName, NodeState};
 use crate::map::slot_set::SlotSet;
 use crate::map::{ClusterId, FOUNDER, Founding, Map, Settings};
 use crate::replication::Want;
+use crate::timing::{META_DEAD, PERIOD};
 
 const TERM: u64 = 3;
 const TICK: Duration = Duration::from_millis(10);

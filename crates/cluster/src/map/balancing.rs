@@ -7,7 +7,7 @@ use ringhold_types::slot::Slot;
 
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::slot_set::SlotSet;
-use crate::replication::hot_key_leases::LOAN_MAX;
+use crate::timing::LOAN_MAX;
 
 /// So many decisions are kept; the oldest goes first.
 pub const DECISIONS_MAX: usize = 64;

@@ -3,7 +3,9 @@
 #[cfg(test)]
 mod tests;
 
-use crate::map::Map;
+use ringhold_types::id::Generation;
+
+use crate::map::{Config, Map};
 
 /// Nodes, by whether they are there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,4 +63,16 @@ impl SlotCounts {
         }
         slots
     }
+}
+
+/// Whether every slot has its copies, none is on its way, and who takes no data has none.
+pub(crate) fn is_complete(map: &Map) -> bool {
+    let wanted = usize::from(map.settings.replicas).min(map.takers());
+    let is_there = |config: &Config| config.generation > Generation(0);
+    let has_copies = |config: &Config| {
+        !is_there(config) || config.filling.is_empty() && config.isr.len() == wanted
+    };
+    let mut givers = map.nodes().filter(|(_, record)| record.is_alive && !record.takes_data());
+    map.configs().all(|(config, _)| has_copies(config))
+        && givers.all(|(id, record)| map.is_empty_handed(record.member(id)))
 }

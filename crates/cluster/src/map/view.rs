@@ -14,8 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use ringhold_types::id::{MapIdx, Member, NodeId};
 use ringhold_types::time::{Duration, Instant};
 
-use crate::leader::META_LEASE;
 use crate::map::Map;
+use crate::timing::META_LEASE;
 
 /// Who has had no answer of a metadata leader for so long is not led: each asks it every 50 ms, of a thousand nodes every 500.
 pub const LEADERLESS: Duration = Duration::from_secs(1);

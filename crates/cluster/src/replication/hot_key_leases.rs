@@ -10,12 +10,10 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
 use super::Replicas;
-use crate::failover::detector::DRIFT_THOUSANDTHS;
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
+use crate::timing::{DRIFT_THOUSANDTHS, LOAN_MAX};
 
-/// The longest loan, for who has it: from when it asked.
-pub const LOAN_MAX: Duration = Duration::from_millis(50);
 /// How long that is for the primary, and for who takes over from it.
 pub(super) const LENT_MAX: Duration = lent(LOAN_MAX);
 /// Who waits for the end of a loan has so long to come again before there are new ones.

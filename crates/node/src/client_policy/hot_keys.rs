@@ -5,9 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::time::{Duration, Instant};
 
-/// Ends the `Cache-Status` of a value that any node had better be asked for.
-pub const HOT: &str = "; detail=hot";
-
 /// So many keys are known at a time; two that share a row push each other out.
 const ROWS: usize = 64;
 /// A key is one for so long after the last answer that said so.

@@ -88,9 +88,10 @@ mod tests {
     use ringhold_wire::resp::decode::DecodeError;
 
     use super::*;
-    use crate::commands::{self, Failure, http};
+    use crate::commands::{self, http};
+    use crate::error::Failure;
+    use crate::error::Fault;
     use crate::output::Output;
-    use crate::session::reply_queue::Fault;
 
     /// What a node writes, without `-` and line break.
     fn written(write: impl FnOnce(&mut Output)) -> Vec<u8> {

@@ -7,8 +7,9 @@ use ringhold_types::time::Duration;
 use ringhold_wire::resp::table::CommandId;
 
 use super::connection::valid_name;
-use super::{Call, Done, Failure};
+use super::{Call, Done};
 use crate::client_registry::ClientRecord;
+use crate::error::Failure;
 use crate::number;
 use crate::session::resp::Replies;
 use crate::shard::access::Cells;

@@ -18,8 +18,9 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 use sha2::{Digest, Sha256};
 
-use super::{Call, Done, Failure, command, internal, load};
+use super::{Call, Done, command, internal, load};
 use crate::args::Args;
+use crate::error::Failure;
 use crate::routing::split::is_told_by_all;
 use crate::shard::access::Cells;
 

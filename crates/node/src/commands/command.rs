@@ -6,8 +6,9 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::syntax::{self, Argument, Kind};
 use ringhold_wire::resp::table::{COMMANDS, Command, CommandId, KeySpec, find};
 
-use super::{Call, Done, Failure};
+use super::{Call, Done};
 use crate::args::Args;
+use crate::error::Failure;
 use crate::glob::Pattern;
 use crate::shard::access::Cells;
 

@@ -3,7 +3,8 @@
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
 
-use super::{Call, Done, Failure};
+use super::{Call, Done};
+use crate::error::Failure;
 use crate::glob::Pattern;
 use crate::namespaces::Namespace;
 use crate::number;

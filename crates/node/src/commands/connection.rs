@@ -4,8 +4,9 @@
 use ringhold_wire::resp::Protocol;
 
 use super::transactions::forget_watched;
-use super::{Call, Done, Failure};
+use super::{Call, Done};
 use crate::auth::DEFAULT_USER;
+use crate::error::Failure;
 use crate::number;
 use crate::shard::access::Cells;
 

@@ -4,7 +4,8 @@ use ringhold_store::entry::{Decision, EntryRef, Value, ValueRef};
 
 use super::options::Lifetime;
 use super::strings::put_as;
-use super::{Call, Done, Failure};
+use super::{Call, Done};
+use crate::error::Failure;
 use crate::number;
 use crate::shard::access::{Cells, with_room};
 use crate::shard::content_types::OwnContentType;

@@ -1,8 +1,10 @@
 //! Commands that would have their client hold more than there is room for ([`crate::buffer_budget`]): they are put off. So are those that take
 //! long, again and again until they are done.
 
-use super::{Call, Done, Failure, REPLY_LEN_MAX};
+use super::{Call, Done};
 use crate::buffer_budget::FREE_LEN_MAX;
+use crate::error::Failure;
+use crate::limits::REPLY_LEN_MAX;
 use crate::shard::access::Cells;
 
 /// The command is to be executed again: it would have its client hold more than there is room for, or has done a part.

@@ -6,7 +6,8 @@ use ringhold_types::entry::Deadlines;
 use ringhold_types::time::UnixTime;
 
 use super::options::{Base, DEADLINE_MAX_MILLIS, Unit};
-use super::{Call, Done, Failure};
+use super::{Call, Done};
+use crate::error::Failure;
 use crate::shard::access::{Cells, with_room};
 use crate::stats::Counter;
 

@@ -12,7 +12,8 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
 use super::load::whole;
-use super::{Call, Done, Failure, command};
+use super::{Call, Done, command};
+use crate::error::Failure;
 use crate::load::{Amounts, HotKey, Measure, Plan, Told};
 use crate::shard::access::Cells;
 

@@ -11,13 +11,13 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::options::DEADLINE_MAX_MILLIS;
 use super::strings::bulk_of;
-use super::{Call, Done, Failure};
+use super::{Call, Done};
 use crate::args::Args;
+use crate::error::Failure;
 use crate::session::queue::Queue;
-use crate::shard::Key;
 use crate::shard::access::{Cells, with_room};
-use crate::shard::content_types;
 use crate::shard::watch::Token;
+use crate::shard::{Key, content_types};
 use crate::state::NodeState;
 
 /// An entry without its key and value. Two are equal only if neither the value nor the time to live differs.

@@ -10,8 +10,9 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{Call, Done, Failure};
+use super::{Call, Done};
 use crate::args::Args;
+use crate::error::Failure;
 use crate::shard::access::{Cells, with_room};
 use crate::shard::content_types::OwnContentType;
 use crate::shard::{Key, ShardCell};

@@ -13,7 +13,8 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
 
 use super::keys::kind_name;
-use super::{Call, Done, Failure};
+use super::{Call, Done};
+use crate::error::Failure;
 use crate::glob::Pattern;
 use crate::number;
 use crate::shard::ShardCell;
@@ -207,7 +208,7 @@ pub(super) fn keys<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
             encoder.bulk(entry.key());
             count += 1;
             len += entry.key().len() + 16;
-            is_too_long = before + len > super::REPLY_LEN_MAX;
+            is_too_long = before + len > crate::limits::REPLY_LEN_MAX;
             has_room &= may_exceed || node.held.has_room(len, start);
         }
         is_too_long || !has_room

@@ -12,7 +12,8 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Now};
 
-use super::{Call, Done, Failure};
+use super::{Call, Done};
+use crate::error::Failure;
 use crate::load::{Amounts, MEASURES, Measure, SlotLoad, WINDOWS, add};
 use crate::shard::ShardCell;
 use crate::shard::access::{Access, Cells};

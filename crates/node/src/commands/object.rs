@@ -3,7 +3,8 @@
 use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
 use ringhold_wire::resp::table::CommandId;
 
-use super::{Call, Done, Failure};
+use super::{Call, Done};
+use crate::error::Failure;
 use crate::number;
 use crate::shard::access::Cells;
 

@@ -4,7 +4,8 @@ use ringhold_store::entry::EntryRef;
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::{Duration, UnixTime};
 
-use super::{Call, Failure};
+use super::Call;
+use crate::error::Failure;
 use crate::shard::access::Cells;
 
 /// The latest time that an entry can end at, in milliseconds since 1970: in November 2059, since the store keeps

@@ -14,8 +14,9 @@ use ringhold_types::time::{Duration, Now};
 
 use super::options::Lifetime;
 use super::strings::put_as;
-use super::{Call, Done, Failure};
+use super::{Call, Done};
 use crate::args::LargeArg;
+use crate::error::Failure;
 use crate::number;
 use crate::shard::access::{Access, Cells, with_room};
 use crate::shard::content_types::OwnContentType;

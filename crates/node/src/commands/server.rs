@@ -5,7 +5,8 @@ use std::sync::atomic::Ordering;
 
 use ringhold_types::time::Duration;
 
-use super::{Call, Done, Failure};
+use super::{Call, Done};
+use crate::error::Failure;
 use crate::number;
 use crate::session::resp::Wait;
 use crate::shard::access::Cells;

@@ -13,8 +13,9 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
 use super::options::{Base, ExpiryOption, Lifetime, Unit};
-use super::{Call, Done, Failure};
+use super::{Call, Done};
 use crate::args::LargeArg;
+use crate::error::Failure;
 use crate::output::Output;
 use crate::shard::access::{Cells, with_room};
 use crate::shard::{Key, ShardCell};

@@ -5,7 +5,9 @@
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{Call, Done, Failure, REPLIES_TOO_LONG, REPLY_LEN_MAX, internal, run};
+use super::{Call, Done, internal, run};
+use crate::error::Failure;
+use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::session::queue::Queue;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
 use crate::shard::Key;

@@ -11,7 +11,8 @@ use ringhold_wire::resp::encode::Encoder;
 use super::ops::{self, Addition, New, NotAdded, NotStored, Terms};
 use super::options::{ExpiryOption, Lifetime};
 use super::strings::{bulk_of, read_as};
-use super::{Call, Done, Failure};
+use super::{Call, Done};
+use crate::error::Failure;
 use crate::shard::access::Cells;
 use crate::shard::content_types::ABSENT;
 

@@ -9,8 +9,9 @@ use ringhold_wire::resp::decode::{DecodeError, Decoded, Limits};
 use ringhold_wire::resp::inline::words;
 use ringhold_wire::resp::table::{CommandId, find};
 
-use super::{COMMAND_LEN_MAX, READ_LEN, Request, SHARED_LEFTOVER_MAX, Turn, What};
+use super::{READ_LEN, Request, SHARED_LEFTOVER_MAX, Turn, What};
 use crate::commands::http;
+use crate::limits::COMMAND_LEN_MAX;
 use crate::session::http::HttpSession;
 use crate::session::resp::RespSession;
 use crate::state::NodeState;

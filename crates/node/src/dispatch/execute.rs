@@ -11,16 +11,14 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::backpressure::charge;
 use super::route::{Step, With, is_admitted};
-use super::{
-    ANSWER_LEN_MAX, Answer, COMMAND_LEN_MAX, EFFORT_MAX, Read, SHARED_LEFTOVER_MAX, Sessions, Turn,
-    What,
-};
+use super::{ANSWER_LEN_MAX, Answer, EFFORT_MAX, Read, SHARED_LEFTOVER_MAX, Sessions, Turn, What};
 use crate::args::Args;
 use crate::buffer_budget::FREE_LEN_MAX;
 use crate::client_registry::Pause;
 use crate::commands;
 use crate::commands::{PutOff, http};
 use crate::dispatch::prefetch::Block;
+use crate::limits::COMMAND_LEN_MAX;
 use crate::routing::split;
 use crate::session::large_value::{
     Incoming, STREAMED_LEN_MIN, has_many_values, is_received_here, may_be_gathered, value_awaited,

@@ -6,8 +6,8 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::route::{Gated, Gates, With};
 use super::{Read, Turn, What};
+use crate::error::Fault;
 use crate::session::Session;
-use crate::session::reply_queue::Fault;
 use crate::shard::access::{Access, Cells};
 use crate::shard::slot_walk::Tour;
 

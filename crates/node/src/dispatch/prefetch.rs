@@ -17,9 +17,8 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Now, UnixTime};
 
-use crate::shard::ShardCell;
 use crate::shard::access::Cells;
-use crate::shard::effect;
+use crate::shard::{ShardCell, effect};
 
 /// The most requests of a block: enough to overlap the misses, few enough that what was fetched is still there.
 pub(crate) const BLOCK_LEN: usize = 32;

@@ -9,8 +9,8 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 
 use crate::commands::keyspace::Place;
+use crate::error::Fault;
 use crate::number;
-use crate::session::reply_queue::Fault;
 
 /// How the answers of parts become one.
 #[derive(Clone, Debug)]

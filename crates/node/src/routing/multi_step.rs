@@ -20,10 +20,9 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::args::Args;
-use crate::commands::Failure;
+use crate::error::{Failure, Fault};
 use crate::routing::merge::Tally;
 use crate::routing::split::{self, words_of};
-use crate::session::reply_queue::Fault;
 use crate::session::resp::RespSession;
 
 /// Where keys are.

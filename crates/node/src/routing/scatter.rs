@@ -22,14 +22,15 @@ use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
-use crate::commands::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
+use crate::error::Fault;
 use crate::forward_frame::{Outcome, set_map, set_ticket, ticket_after, ticket_of};
+use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::output::Output;
 use crate::routing::merge::{Merge, merge, tell_doubt};
 use crate::routing::multi_step::Procedure;
 use crate::routing::split::Kind;
 use crate::session::reply_queue::reservation::{Claim, PATIENCE};
-use crate::session::reply_queue::{ACK_TIMEOUT, Fault, HOLD, RETRY_EVERY, Words};
+use crate::session::reply_queue::{ACK_TIMEOUT, HOLD, RETRY_EVERY, Words};
 
 /// A request that is with a member whose slot was taken over is given up after this: that it was not even sent would have been
 /// told by then.

@@ -12,7 +12,7 @@ use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::table::CommandId;
 
 use crate::args::Args;
-use crate::commands::Failure;
+use crate::error::Failure;
 use crate::routing::merge::Merge;
 use crate::session::queue::Queue;
 use crate::session::reply_queue::{About, Route};

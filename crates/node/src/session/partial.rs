@@ -1,7 +1,7 @@
 //! Long requests that are gathered: while bytes are surely missing, what comes is put behind what is there and looked at no
 //! further, so that each byte of a request is copied a constant number of times however slowly it arrives.
 
-use crate::dispatch::COMMAND_LEN_MAX;
+use crate::limits::COMMAND_LEN_MAX;
 use crate::session::{Session, Speaks};
 
 /// Shorter requests are decoded with each of their pieces: that costs less than knowing better.

@@ -24,6 +24,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 use ringhold_wire::resp::Protocol;
 
+use crate::error::Fault;
 use crate::forward_frame::Outcome;
 use crate::output::{Insert, Output};
 use crate::routing::scatter::DESERTED;
@@ -43,31 +44,6 @@ pub(crate) const HOLD: Duration = Duration::from_secs(1);
 pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Between two looks at requests that nobody can execute now.
 pub(crate) const RETRY_EVERY: Duration = Duration::from_millis(5);
-
-/// Why a request has no answer although nothing is wrong with it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fault {
-    /// It was executed, in part at least, and whether that lasts is not known.
-    InDoubt,
-    /// It was not executed: nobody could, within [`HOLD`].
-    NotServed,
-    /// It was not executed: a majority of those that decide who could is out of reach.
-    Down,
-    /// It was not executed: its slot had fewer copies than a write needs, for as long.
-    TooFewCopies,
-}
-
-impl Fault {
-    /// What an answer over RESP says, if it has the code of one of [`crate::commands::fault`].
-    pub(crate) fn told_by(answer: &[u8]) -> Option<Self> {
-        match answer.strip_prefix(b"-")?.split(u8::is_ascii_whitespace).next()? {
-            b"TRYAGAIN" | b"NOREPLICAS" => Some(Self::NotServed),
-            b"CLUSTERDOWN" => Some(Self::Down),
-            b"INDOUBT" => Some(Self::InDoubt),
-            _ => None,
-        }
-    }
-}
 
 /// What a reply waits for.
 #[derive(Debug)]

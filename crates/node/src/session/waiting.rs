@@ -14,9 +14,10 @@ use super::{Answering, Guest, Loan, Session, Speaks};
 use crate::buffer_budget::Held;
 use crate::client_registry::ClientRecord;
 use crate::commands::{self, http};
+use crate::error::Fault;
 use crate::forward_frame::{Ask, Language, Outcome, SHORT_LEN_MAX};
 use crate::output::Output;
-use crate::session::reply_queue::{Backlog, Claim, Fault, Progress, RETRY_EVERY, Words};
+use crate::session::reply_queue::{Backlog, Claim, Progress, RETRY_EVERY, Words};
 use crate::state::NodeState;
 
 impl Session {

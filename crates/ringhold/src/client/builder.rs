@@ -18,7 +18,8 @@ use super::near::{self, Near, Rule};
 use super::request::{Ask, Request};
 use super::{Client, ClientError, Inner, KEYS, Problem, Routes, Tried, path_of};
 use crate::clock::Moment;
-use crate::node::{Node, random_u64};
+use crate::node::Node;
+use crate::random::random_u64;
 use crate::settings::ListenAddress;
 
 /// How long a request may take when nothing is said: longer than a failover, and than a node's `ack_timeout`.

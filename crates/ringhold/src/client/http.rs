@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use ringhold_node::client_policy::HOT;
+use ringhold_node::limits::HOT;
 use ringhold_node::shard::content_types::ABSENT;
 use ringhold_types::entry::Version;
 use ringhold_wire::http::encode::Head as Fields;

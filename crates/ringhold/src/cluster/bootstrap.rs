@@ -6,7 +6,6 @@ pub(crate) mod join;
 pub(crate) mod listener;
 pub(crate) mod recall;
 
-use std::io;
 use std::net::{SocketAddr, TcpListener};
 
 use ringhold_cluster::meta::MetaLog;
@@ -15,7 +14,7 @@ use ringhold_node::membership::handshake::Secret;
 use ringhold_types::time::Instant;
 
 use super::ClusterError;
-use crate::node::random_bytes;
+use crate::random::{random_bytes, random_u128};
 use crate::settings::{Alone, Duty, ListenAddress, Settings};
 use join::Found;
 use listener::Doorkeeper;
@@ -29,11 +28,6 @@ const HAS_MAP: u128 = 0;
 /// Whether others may have known a node at this address: not at a port that the system chose.
 pub(super) fn is_known_place(settings: &Settings) -> bool {
     matches!(settings.peer, ListenAddress::Tcp(at) if at.port() != 0)
-}
-
-/// 16 random bytes of the system.
-pub(super) fn random_u128() -> io::Result<u128> {
-    random_bytes().map(u128::from_le_bytes)
 }
 
 /// Where this process listens for other nodes, and until when it looks for a cluster.

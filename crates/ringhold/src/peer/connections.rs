@@ -23,7 +23,7 @@ use super::connection::{Came, Connection, Dial, READ_LEN, Stage, outcome_of};
 use super::replication_reader::{Inlet, Lent};
 use super::request_reader::{LentRequests, RequestInlet};
 use super::writer::Outlet;
-use crate::node::random_bytes;
+use crate::random::random_bytes;
 
 /// The token of the bell; that of the listener follows, then the numbers of connections.
 pub(crate) const BELL: Token = Token(0);

@@ -5,7 +5,7 @@
 //!
 //! A client measures the bound by its own clock: by true time it may be longer by what a clock may be slow.
 
-use ringhold_cluster::failover::detector::DRIFT_THOUSANDTHS;
+use ringhold_cluster::timing::DRIFT_THOUSANDTHS;
 use ringhold_types::time::Duration;
 
 use crate::check::per_key::{self, Act, Entry, Timed};

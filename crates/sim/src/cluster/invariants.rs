@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use ringhold_cluster::leader::META_DEAD;
 use ringhold_cluster::map::{Config, Map};
 use ringhold_cluster::replication::{Phase, Role};
+use ringhold_cluster::timing::META_DEAD;
 use ringhold_types::id::{Epoch, Generation, Member, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};

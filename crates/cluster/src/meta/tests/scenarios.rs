@@ -5,12 +5,11 @@ use crate::map::Map;
 use crate::map::command::Command;
 
 use crate::map::slot_set::SlotSet;
-use crate::meta::disk;
 use crate::meta::error::{MembershipError, ProposeError, TransferError};
 use crate::meta::membership::{Change, RaftId};
 use crate::meta::message::{Body, MetaMessage, Vote};
 use crate::meta::output::MetaOut;
-use crate::meta::{Durability, ENTRY_LEN_MAX, MetaLog, store};
+use crate::meta::{Durability, ENTRY_LEN_MAX, MetaLog, disk, store};
 
 pub(super) fn three(seed: u64, durability: Durability) -> World {
     let mut world = World::new(seed);

@@ -16,13 +16,13 @@ use super::super::{
 use super::counters::{Counters, effect};
 use super::world::announced;
 use crate::failover::detector::{Beat, Heartbeats, Reaction};
-use crate::leader::META_LEASE;
 use crate::map::command::{Batch, Command};
 use crate::map::node::NodeName;
 use crate::map::slot_set::SlotSet;
 use crate::map::view::{Leases, View};
 use crate::map::{ClusterId, FOUNDER, Founding, Map, Settings};
 use crate::replication::message::{Body, Message, Stamp};
+use crate::timing::META_LEASE;
 
 /// The Raft term of every entry.
 pub(super) const TERM: u64 = 2;

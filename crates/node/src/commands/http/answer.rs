@@ -8,7 +8,7 @@ use ringhold_wire::http::decode::{Method, Refusal, Request};
 use ringhold_wire::http::encode::{Head, problem};
 
 use super::too_large;
-use crate::client_policy::HOT;
+use crate::limits::HOT;
 use crate::output::Output;
 use crate::session::Fate;
 use crate::state::NodeState;

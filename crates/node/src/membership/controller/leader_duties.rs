@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use ringhold_cluster::control_message::{Control, Unheard};
+use ringhold_cluster::control_message::Control;
+use ringhold_cluster::failover::Unheard;
 use ringhold_cluster::failover::proposer::RIGHT;
 use ringhold_cluster::leader::{Lead, LeadOut};
 use ringhold_cluster::map::command::Command;

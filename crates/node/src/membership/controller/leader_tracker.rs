@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use ringhold_cluster::control_message::{Control, Unheard};
-use ringhold_cluster::failover::detector::PERIOD;
-use ringhold_cluster::leader::META_LEASE;
+use ringhold_cluster::control_message::Control;
+use ringhold_cluster::failover::Unheard;
 use ringhold_cluster::map::command::Command;
+use ringhold_cluster::timing::{META_LEASE, PERIOD};
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 

@@ -4,7 +4,8 @@ mod sick;
 
 use std::sync::Arc;
 
-use ringhold_cluster::control_message::{Control, Unheard};
+use ringhold_cluster::control_message::Control;
+use ringhold_cluster::failover::Unheard;
 use ringhold_cluster::failover::detector::Beat;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{Announcement, NodeName, NodeState};

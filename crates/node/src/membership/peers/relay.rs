@@ -18,9 +18,10 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encoded_enum, encoded_struct};
-use ringhold_cluster::failover::detector::{DETECT, LEASE, PERIOD};
+use ringhold_cluster::failover::detector::{DETECT, LEASE};
 use ringhold_cluster::map::Map;
 use ringhold_cluster::testing::coverage::mark;
+use ringhold_cluster::timing::PERIOD;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 

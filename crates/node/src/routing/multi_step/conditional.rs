@@ -16,7 +16,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::exec::Replies;
 use super::{Failed, Next, Procedure, Request};
 use crate::args::Args;
-use crate::commands::Failure;
+use crate::error::Failure;
 use crate::routing::merge::{Tally, head, replies};
 use crate::session::resp::RespSession;
 

@@ -19,7 +19,8 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::{Failed, Next, Procedure, Request, error};
 use crate::args::Args;
-use crate::commands::{Failure, copy_options};
+use crate::commands::copy_options;
+use crate::error::Failure;
 use crate::routing::merge::{Tally, elements, head};
 
 /// How often the target is tried; if others change it every time, the client is told to try again.

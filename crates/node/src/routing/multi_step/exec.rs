@@ -16,7 +16,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::conditional::{Conditional, Kind, Phase};
 use super::{Next, Placement, Procedure, Request};
 use crate::args::Args;
-use crate::commands::Failure;
+use crate::error::Failure;
 use crate::routing::merge::{Merge, elements, merge};
 use crate::routing::split::{self, PartOf, Scope, words_of};
 use crate::session::queue::Queue;

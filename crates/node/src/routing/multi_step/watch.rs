@@ -8,7 +8,7 @@ use ringhold_wire::resp::reply::Item;
 
 use super::{Failed, Next, Procedure, Request};
 use crate::args::Args;
-use crate::commands::Failure;
+use crate::error::Failure;
 use crate::routing::merge::head;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
 use crate::shard::watch::Token;

@@ -322,7 +322,7 @@ fn long_answers_beyond_the_limit_of_a_reply_are_not_kept() {
     let mut world = World::new();
     let each = Merge::Each(vec![(Merge::AllOk, 1), (Merge::One, 1), (Merge::One, 1)]);
     world.push(0, parts(&[Route::Slot(Slot::MIN); 3], each), "");
-    let long = vec![b'+'; crate::commands::REPLY_LEN_MAX + 1];
+    let long = vec![b'+'; crate::limits::REPLY_LEN_MAX + 1];
     for (number, answer) in (0..).zip([&long[..], &long[..1000], b":1\r\n"]) {
         world.look();
         assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(answer)));

@@ -21,8 +21,8 @@ use super::election::{Next, Presence, next};
 use super::listener::Doorkeeper;
 use crate::clock::Clock;
 use crate::cluster::status::OtherVersion;
-use crate::node::random_bytes;
 use crate::peer::connection::next_frame;
+use crate::random::random_bytes;
 
 /// How long one address has to be reached, and to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
