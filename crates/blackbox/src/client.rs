@@ -13,7 +13,7 @@ const ANSWER_MAX: Duration = Duration::from_secs(6);
 
 /// Where clients reach a node.
 #[derive(Clone, Copy, Debug)]
-pub struct Doors {
+pub struct ListenAddresses {
     /// For HTTP.
     pub http: SocketAddr,
     /// For RESP, as one server.
@@ -66,7 +66,7 @@ impl Connection {
     /// # Errors
     ///
     /// When it does not accept in time.
-    pub fn open(doors: Doors, protocol: Protocol) -> io::Result<Self> {
+    pub fn open(doors: ListenAddresses, protocol: Protocol) -> io::Result<Self> {
         let address = if protocol == Protocol::Http { doors.http } else { doors.resp };
         let stream = TcpStream::connect_timeout(&address, CONNECT_MAX)?;
         stream.set_nodelay(true)?;

@@ -12,7 +12,7 @@ use anyhow::{Context, anyhow, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::client::Doors;
+use crate::client::ListenAddresses;
 use crate::clock::Clock;
 use crate::network::Network;
 
@@ -32,7 +32,7 @@ static TRIALS: AtomicU32 = AtomicU32::new(0);
 #[derive(Debug)]
 struct Node {
     process: Child,
-    doors: Doors,
+    doors: ListenAddresses,
     peer: SocketAddr,
 }
 
@@ -96,7 +96,8 @@ impl Cluster {
             let network = cluster.network.as_ref();
             let host = network.map_or(Ipv4Addr::LOCALHOST, |network| network.address(number));
             let any = SocketAddr::from((host, 0));
-            let node = cluster.launch(number, any, Doors { http: any, resp: any }, &[])?;
+            let node =
+                cluster.launch(number, any, ListenAddresses { http: any, resp: any }, &[])?;
             cluster.nodes.push(node);
         }
         cluster.await_whole()?;
@@ -108,7 +109,7 @@ impl Cluster {
         &self,
         number: usize,
         peer: SocketAddr,
-        doors: Doors,
+        doors: ListenAddresses,
         flags: &[&str],
     ) -> anyhow::Result<Node> {
         let log = self.folder.join(format!("n{number}"));
@@ -151,7 +152,7 @@ impl Cluster {
 
     /// Where clients reach the nodes.
     #[must_use]
-    pub fn doors(&self) -> Vec<Doors> {
+    pub fn doors(&self) -> Vec<ListenAddresses> {
         self.nodes.iter().map(|node| node.doors).collect()
     }
 
@@ -267,7 +268,7 @@ impl Cluster {
     /// When it does not start.
     pub fn add_standby(&mut self) -> anyhow::Result<SocketAddr> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-        let doors = Doors { http: any, resp: any };
+        let doors = ListenAddresses { http: any, resp: any };
         let node = self.launch(self.nodes.len(), any, doors, &["--standby"])?;
         let peer = node.peer;
         self.nodes.push(node);
@@ -369,10 +370,10 @@ impl Cluster {
 }
 
 /// The addresses that a node says it serves at, once it does.
-fn addresses(said: &str) -> Option<(Doors, SocketAddr)> {
+fn addresses(said: &str) -> Option<(ListenAddresses, SocketAddr)> {
     let after = |word: &str| {
         let mut lines = said.lines().filter_map(|line| line.trim().strip_prefix(word));
         lines.find_map(|rest| rest.trim().parse().ok())
     };
-    Some((Doors { http: after("HTTP")?, resp: after("RESP")? }, after("peer")?))
+    Some((ListenAddresses { http: after("HTTP")?, resp: after("RESP")? }, after("peer")?))
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail};
 
-use crate::client::{Answer, Connection, Doors, Protocol, Request};
+use crate::client::{Answer, Connection, ListenAddresses, Protocol, Request};
 use crate::clock::Clock;
 use crate::history::{Kind, Operation};
 
@@ -24,7 +24,7 @@ pub(crate) fn name_of(key: usize) -> String {
 #[derive(Clone, Debug)]
 pub(crate) struct Load<'a> {
     pub(crate) keys: usize,
-    pub(crate) doors: Vec<Doors>,
+    pub(crate) doors: Vec<ListenAddresses>,
     /// One client of each key does not ask this node, so that its waiting is not for a node that is gone.
     pub(crate) avoided: Option<usize>,
     /// What the two clients of a key speak.
@@ -101,7 +101,7 @@ impl Load<'_> {
         let count = self.doors.len();
         let order = (0..count).map(|idx| (idx + key) % count);
         let asked = order.filter(|node| !avoids || Some(*node) != self.avoided);
-        let doors: Vec<Doors> = asked.map(|node| self.doors[node]).collect();
+        let doors: Vec<ListenAddresses> = asked.map(|node| self.doors[node]).collect();
         Client {
             load: self,
             board,
@@ -117,7 +117,7 @@ struct Client<'a> {
     load: &'a Load<'a>,
     board: &'a Board,
     protocol: Protocol,
-    doors: Vec<Doors>,
+    doors: Vec<ListenAddresses>,
     /// One to each door.
     connections: Vec<Option<Connection>>,
     log: Log,

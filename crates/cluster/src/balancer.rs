@@ -23,7 +23,7 @@ use crate::map::balancing::{Balancing, Cause, Decision, Level, Means, Outcome};
 use crate::map::command::Command;
 use crate::map::health::is_complete;
 use crate::map::slot_set::SlotSet;
-use planner::Scales;
+use planner::LoadModel;
 use report::LoadReport;
 
 /// How often members tell their load.
@@ -113,7 +113,7 @@ impl Balancer {
         let fresh = self.reports.iter().filter(|(_, (at, _))| is_fresh(*at));
         let fresh = fresh.map(|(member, (_, report))| (*member, report)).collect();
         let now_ms = self.wall_clock(now);
-        let Ok(scales) = Scales::new(map, &fresh, &resting(&map.balancing, now_ms)) else {
+        let Ok(scales) = LoadModel::new(map, &fresh, &resting(&map.balancing, now_ms)) else {
             self.above_since = None;
             return;
         };

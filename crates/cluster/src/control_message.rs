@@ -6,7 +6,7 @@ use ringhold_types::id::{MapIdx, Member};
 
 use crate::balancer::report::LoadReport;
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum};
-use crate::failover::Unheard;
+use crate::failover::Suspicions;
 use crate::failover::detector::Beat;
 use crate::map::Map;
 use crate::map::command::{Batch, Command};
@@ -27,7 +27,7 @@ pub enum Control {
         /// Its number.
         id: u64,
         /// Whom the sender does not hear as it should.
-        unheard: Unheard,
+        unheard: Suspicions,
         /// The sender's map index: what it lacks is sent.
         have: MapIdx,
     },

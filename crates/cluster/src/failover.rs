@@ -11,16 +11,16 @@ use crate::codec::encoded_struct;
 
 /// With whom a member is out of contact, of those it exchanges heartbeats with.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Unheard {
+pub struct Suspicions {
     /// Whom it suspects: it does not hear them at all.
     pub suspects: Vec<Member>,
     /// Whom it talks to through a third member, around a cut link.
     pub around: Vec<Member>,
 }
 
-encoded_struct!(Unheard { suspects, around });
+encoded_struct!(Suspicions { suspects, around });
 
-impl Unheard {
+impl Suspicions {
     /// Whether the link to `member` is lost, with a way around it or without.
     #[must_use]
     pub fn contains(&self, member: Member) -> bool {

@@ -19,7 +19,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::balancer::Balancer;
 use crate::balancer::report::LoadReport;
-use crate::failover::Unheard;
+use crate::failover::Suspicions;
 use crate::failover::arbiter::{Arbiter, FRESH, Ruling};
 use crate::failover::dead_nodes::Deaths;
 use crate::map::Map;
@@ -28,6 +28,7 @@ use crate::map::slot_set::SlotSet;
 use crate::replication::Want;
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
+use crate::timing::HEARTBEAT_PERIOD;
 use migration::Owning;
 
 /// A metadata lease that was granted so long ago is over by any clock (section 13).
@@ -37,11 +38,11 @@ const ABSENT: Duration = Duration::from_secs(1);
 /// Between two looks at what slots lack.
 const LOOK: Duration = Duration::from_millis(50);
 /// A leader that is suspected gives way only when it was elected so long ago.
-const SETTLED: Duration = PERIOD.saturating_mul(10);
+const SETTLED: Duration = HEARTBEAT_PERIOD.saturating_mul(10);
 
 /// A leader's wish to a primary, for slots of one configuration each.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wish {
+pub struct MigrationOrder {
     /// The primary.
     pub primary: Member,
     /// What is wanted.
@@ -56,7 +57,7 @@ pub struct LeadOut {
     /// To be proposed.
     pub commands: Vec<Command>,
     /// To be sent to primaries; said again while they are not fulfilled.
-    pub wishes: Vec<Wish>,
+    pub wishes: Vec<MigrationOrder>,
     /// To be dialled: [`Lead::refused`] is to be told when that is refused.
     pub dials: BTreeSet<Member>,
     /// Leadership is to go to the voter of this member.
@@ -127,7 +128,7 @@ impl Lead {
     pub fn hear(
         &mut self,
         now: Instant,
-        (member, unheard): (Member, Unheard),
+        (member, unheard): (Member, Suspicions),
         map: &Map,
         out: &mut LeadOut,
     ) {

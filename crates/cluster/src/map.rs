@@ -47,18 +47,18 @@ pub struct ClusterId(pub u128);
 
 /// A member that is being given a slot's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Filling {
+pub struct TransferTarget {
     /// Who.
     pub member: Member,
     /// The `ver` that began it: what a transfer, its data and its end name.
-    pub stint: MapIdx,
+    pub transfer_id: MapIdx,
 }
 
-encoded_struct!(Filling { member, stint });
+encoded_struct!(TransferTarget { member, transfer_id });
 
 /// Who holds a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Config {
+pub struct SlotConfig {
     /// The index that last changed it.
     pub ver: MapIdx,
     /// Grows with every change of the primary.
@@ -72,16 +72,19 @@ pub struct Config {
     /// The in-sync set: who holds every acknowledged write.
     pub isr: ArrayVec<Member, ISR_MAX>,
     /// Who is being filled.
-    pub filling: ArrayVec<Filling, FILLING_MAX>,
+    pub filling: ArrayVec<TransferTarget, FILLING_MAX>,
 }
 
-encoded_struct!(Config { ver, epoch, generation, is_clean, primary, isr, filling });
+encoded_struct!(SlotConfig { ver, epoch, generation, is_clean, primary, isr, filling });
 
-impl Config {
+impl SlotConfig {
     /// The stint of `member`, when it is being filled.
     #[must_use]
-    pub fn stint_of(&self, member: Member) -> Option<MapIdx> {
-        self.filling.iter().find(|filling| filling.member == member).map(|filling| filling.stint)
+    pub fn transfer_id_of(&self, member: Member) -> Option<MapIdx> {
+        self.filling
+            .iter()
+            .find(|filling| filling.member == member)
+            .map(|filling| filling.transfer_id)
     }
 }
 
@@ -208,7 +211,7 @@ impl Map {
     #[must_use]
     pub fn founded(founding: Founding, name: NodeName, announced: Announcement) -> Self {
         let idx = MapIdx(1);
-        let config = Config {
+        let config = SlotConfig {
             ver: idx,
             epoch: Epoch(1),
             generation: Generation(1),
@@ -259,7 +262,7 @@ impl Map {
             node_next: FOUNDER.node,
             namespaces: Arc::default(),
             namespace_next: NamespaceId(DATABASES),
-            table: Table::of(Config::default()),
+            table: Table::of(SlotConfig::default()),
         }
     }
 
@@ -286,7 +289,7 @@ impl Map {
     /// Who holds `slot`.
     #[inline]
     #[must_use]
-    pub fn slot(&self, slot: Slot) -> &Config {
+    pub fn slot(&self, slot: Slot) -> &SlotConfig {
         self.table.get(slot)
     }
 
@@ -296,12 +299,12 @@ impl Map {
     }
 
     /// The configurations that slots have, each with the number of slots that have it. Two of them may be equal.
-    pub fn configs(&self) -> impl Iterator<Item = (&Config, u16)> {
+    pub fn configs(&self) -> impl Iterator<Item = (&SlotConfig, u16)> {
         self.table.configs()
     }
 
     /// The slots for whose configuration `is_it` holds.
-    pub fn slots_where(&self, is_it: impl Fn(&Config) -> bool) -> SlotSet {
+    pub fn slots_where(&self, is_it: impl Fn(&SlotConfig) -> bool) -> SlotSet {
         self.table.slots_where(is_it)
     }
 
@@ -310,7 +313,7 @@ impl Map {
     pub(crate) fn change_slots(
         &mut self,
         (slots, as_of): (&SlotSet, MapIdx),
-        mut change: impl FnMut(&mut Config, MapIdx) -> bool,
+        mut change: impl FnMut(&mut SlotConfig, MapIdx) -> bool,
     ) {
         let idx = self.idx;
         self.table.change(slots, |config| {
@@ -401,9 +404,9 @@ impl Map {
     /// Whether no slot has a copy at `member`, or is to get one.
     #[must_use]
     pub fn is_empty_handed(&self, member: Member) -> bool {
-        let is_of_it = |config: &Config| {
+        let is_of_it = |config: &SlotConfig| {
             config.isr.contains(&member)
-                || config.stint_of(member).is_some()
+                || config.transfer_id_of(member).is_some()
                 || config.primary == Some(member)
         };
         !self.configs().any(|(config, _)| is_of_it(config))
@@ -432,7 +435,10 @@ impl Map {
             assert!(config.ver <= self.idx, "a configuration is not newer than its map");
             for (at, member) in config.isr.iter().enumerate() {
                 assert!(!config.isr[..at].contains(member), "no member is in sync twice");
-                assert!(config.stint_of(*member).is_none(), "who is in sync is not being filled");
+                assert!(
+                    config.transfer_id_of(*member).is_none(),
+                    "who is in sync is not being filled"
+                );
             }
         }
         let mut names: Vec<_> = self.nodes.values().map(|node| &node.name).collect();
@@ -517,7 +523,7 @@ impl Decode for Map {
             if count == 0 || count > slots - first {
                 return Err(Malformed::OutOfRange { what: "run of slots" });
             }
-            runs.push((count, Config::decode(reader)?));
+            runs.push((count, SlotConfig::decode(reader)?));
             first += count;
         }
         map.table = Table::of_runs(runs);

@@ -53,11 +53,11 @@ use crate::map::{FILLING_MAX, ISR_MAX, Map};
 use crate::replication::effect_buffer::{EffectBuffer, EffectBytes};
 use crate::replication::message::{Body, Message, Position, Stamp};
 use crate::testing::mutants::{Rule, without};
-use hot_key_leases::Loans;
+use hot_key_leases::HotKeyLeases;
 use log::Spares;
 use replica::{Needs, Replica};
 pub use replica::{Phase, Role};
-use scheduler::{Agenda, Next, Set};
+use scheduler::{Next, Scheduler, Set};
 use slow_backups::Paces;
 
 /// Unanswered operations are sent again after this.
@@ -211,7 +211,7 @@ pub enum Proposal {
         /// The member.
         who: Member,
         /// The stint.
-        stint: MapIdx,
+        transfer_id: MapIdx,
     },
     /// The primary has stopped serving for this successor.
     HandOver {
@@ -273,7 +273,7 @@ pub struct Replicas {
     /// The last session opened from here.
     sid: u64,
     /// Slots with something to do.
-    agenda: Agenda,
+    agenda: Scheduler,
     /// Slots with operations that were not sent yet, each once.
     unsent: Vec<usize>,
     /// Slots whose data is being given to others.
@@ -282,7 +282,7 @@ pub struct Replicas {
     moving_next: usize,
     /// How late the others are.
     paces: Paces,
-    loans: Loans,
+    loans: HotKeyLeases,
     /// Bytes of the operations that are kept.
     tails: Tails,
     /// With so many bytes of them in the slots that this member is primary of, writes wait.
@@ -312,12 +312,12 @@ impl Replicas {
             idle: Replica::default(),
             spares: Spares::default(),
             sid: 0,
-            agenda: Agenda::new(slots),
+            agenda: Scheduler::new(slots),
             unsent: Vec::new(),
             moving: Set::new(slots),
             moving_next: 0,
             paces: Paces::default(),
-            loans: Loans::default(),
+            loans: HotKeyLeases::default(),
             tails: Tails::default(),
             tails_len_max: usize::MAX,
         }
@@ -556,9 +556,9 @@ impl Replicas {
             &Body::Ack { epoch, sid, seq } => self.on_ack(now, at, (epoch, sid, seq), store, out),
             &Body::Gap { epoch, sid, last } => self.on_gap(now, at, (epoch, sid, last), out),
             &Body::Stale { promised } => self.on_stale(slot, promised, store, out),
-            &Body::TransferStart { epoch, generation, sid, ver, stint } => {
+            &Body::TransferStart { epoch, generation, sid, ver, transfer_id } => {
                 let session = backup::Session { epoch, generation, sid, ver };
-                self.on_transfer_start(at, session, stint, store, out);
+                self.on_transfer_start(at, session, transfer_id, store, out);
             }
             &Body::TransferPart { sid, number, ref effect } => {
                 self.on_transfer_part(at, (sid, number), effect, store, out);

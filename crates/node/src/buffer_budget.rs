@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 
 /// The account of a node.
 #[derive(Debug)]
-pub struct Held {
+pub struct BufferBudget {
     bytes: AtomicUsize,
     len_max: usize,
     /// Whether somebody goes first.
@@ -40,13 +40,13 @@ pub struct Waiting {
     since: Instant,
 }
 
-impl Default for Held {
+impl Default for BufferBudget {
     fn default() -> Self {
         Self::new(HELD_LEN_MAX)
     }
 }
 
-impl Held {
+impl BufferBudget {
     /// An account of `len_max` bytes beyond what each connection has free.
     #[must_use]
     pub const fn new(len_max: usize) -> Self {
@@ -111,7 +111,7 @@ impl Held {
         self.bytes() >= self.len_max.saturating_add(SPARE_LEN)
     }
 
-    /// Has the caller go first, unless somebody does; it is to call [`Held::let_others`].
+    /// Has the caller go first, unless somebody does; it is to call [`BufferBudget::let_others`].
     #[must_use]
     pub(crate) fn go_first(&self) -> bool {
         !self.has_first.swap(true, Ordering::Relaxed)
@@ -141,7 +141,7 @@ mod tests {
 
     #[test]
     fn little_is_always_granted_and_much_only_while_there_is_room() {
-        let held = Held::default();
+        let held = BufferBudget::default();
         held.change(0, FREE_LEN_MAX);
         assert_eq!(held.bytes(), 0);
         assert!(held.has_room(2 * HELD_LEN_MAX, 0), "who is alone has all the room that it needs");
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn one_goes_first_and_who_waits_gives_up_when_nothing_moves() {
-        let held = Held::default();
+        let held = BufferBudget::default();
         assert!(held.go_first() && !held.go_first());
         held.let_others();
         assert!(held.go_first());

@@ -44,15 +44,15 @@ use crate::client_registry::Unblocked;
 use crate::error::{Failure, Fault};
 use crate::number;
 use crate::output::Output;
-use crate::session::Fate;
+use crate::session::Disposition;
 use crate::session::resp::{Replies, RespSession};
 use crate::shard::Key;
-use crate::shard::access::{Access, Cells};
+use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
 pub(crate) use cluster::is_internal;
-pub use deferral::PutOff;
+pub use deferral::Deferred;
 pub(crate) use keys::copy_options;
 pub use load::{load_report, load_text};
 pub(crate) use strings::{answer_get, set_plain};
@@ -63,7 +63,7 @@ pub use transactions::forget_watched;
 const ECHO_LEN_MAX: usize = 128;
 
 /// One command in execution.
-pub struct Call<'a, 'c, C: Cells> {
+pub struct Call<'a, 'c, C: ShardLocks> {
     /// The node.
     pub node: &'a NodeState,
     /// Who asks.
@@ -84,7 +84,7 @@ pub struct Call<'a, 'c, C: Cells> {
     pub out: &'a mut Output,
 }
 
-impl<C: Cells> std::fmt::Debug for Call<'_, '_, C> {
+impl<C: ShardLocks> std::fmt::Debug for Call<'_, '_, C> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Call").field("args", &self.args).finish_non_exhaustive()
     }
@@ -97,8 +97,11 @@ pub type Done = Result<(), Failure>;
 ///
 /// # Errors
 ///
-/// [`PutOff`]: it is to be executed later.
-pub fn command<C: Cells>(id: Option<CommandId>, mut call: Call<'_, '_, C>) -> Result<Fate, PutOff> {
+/// [`Deferred`]: it is to be executed later.
+pub fn command<C: ShardLocks>(
+    id: Option<CommandId>,
+    mut call: Call<'_, '_, C>,
+) -> Result<Disposition, Deferred> {
     let mark = (call.out.bytes.len(), call.out.inserts.len());
     let counted = call.counts.mark();
     let before = call.session.replies;
@@ -113,14 +116,14 @@ pub fn command<C: Cells>(id: Option<CommandId>, mut call: Call<'_, '_, C>) -> Re
             call.out.truncate(mark.0, mark.1);
             call.counts.go_back(counted, id.map(|id| CallId::of(id, call.args.get(1))));
             call.session.replies = before;
-            return Err(PutOff);
+            return Err(Deferred);
         }
         Err(Failure(text)) => {
             call.out.truncate(mark.0, mark.1);
             call.session.listing = None;
             call.counts.error(&text);
             call.reply().error(&text);
-            Fate::Open
+            Disposition::Open
         }
     };
     if let Some(wait) = &mut call.session.wait {
@@ -142,7 +145,10 @@ pub fn command<C: Cells>(id: Option<CommandId>, mut call: Call<'_, '_, C>) -> Re
 }
 
 /// Executes a command, or queues it when a transaction is open.
-fn checked<C: Cells>(id: Option<CommandId>, call: &mut Call<'_, '_, C>) -> Result<Fate, Failure> {
+fn checked<C: ShardLocks>(
+    id: Option<CommandId>,
+    call: &mut Call<'_, '_, C>,
+) -> Result<Disposition, Failure> {
     let id = match admit(id, call) {
         Ok(id) => id,
         Err(failure) => {
@@ -173,7 +179,7 @@ fn checked<C: Cells>(id: Option<CommandId>, call: &mut Call<'_, '_, C>) -> Resul
     );
     if call.session.queue.is_some() && !is_immediate {
         transactions::queue(id, call)?;
-        return Ok(Fate::Open);
+        return Ok(Disposition::Open);
     }
     let start = call.out.bytes.len();
     run(id, call).inspect_err(|failure| {
@@ -186,11 +192,14 @@ fn checked<C: Cells>(id: Option<CommandId>, call: &mut Call<'_, '_, C>) -> Resul
     if !id.command().is_write() && !has_room {
         call.check_room(start)?;
     }
-    Ok(if id == CommandId::Quit { Fate::Close } else { Fate::Open })
+    Ok(if id == CommandId::Quit { Disposition::Close } else { Disposition::Open })
 }
 
 /// The command, if there is one of this name to be executed, it has as many words as it takes, and the client may use it.
-fn admit<C: Cells>(id: Option<CommandId>, call: &Call<'_, '_, C>) -> Result<CommandId, Failure> {
+fn admit<C: ShardLocks>(
+    id: Option<CommandId>,
+    call: &Call<'_, '_, C>,
+) -> Result<CommandId, Failure> {
     let id = id.ok_or_else(|| unknown(call.args))?;
     let command = id.command();
     if !command.takes(call.args.len()) {
@@ -233,7 +242,7 @@ fn check_keys(command: &Command, args: Args<'_>) -> Done {
 
 /// Fails when keys are of several slots, which the cluster view never allows, and when a command is to be queued whose key
 /// another node has: clients go there with the whole transaction.
-fn check_slots<C: Cells>(command: &Command, call: &Call<'_, '_, C>) -> Done {
+fn check_slots<C: ShardLocks>(command: &Command, call: &Call<'_, '_, C>) -> Done {
     let mut slots = command.key_words(call.args.len()).map(|idx| Slot::of_key(call.args.get(idx)));
     let Some(first) = slots.next() else { return Ok(()) };
     if slots.any(|slot| slot != first) {
@@ -247,7 +256,7 @@ fn check_slots<C: Cells>(command: &Command, call: &Call<'_, '_, C>) -> Done {
 }
 
 /// Executes a command that was admitted.
-fn run<C: Cells>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done {
+fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done {
     match id {
         CommandId::Get => strings::get(call),
         CommandId::Set => strings::set(call),
@@ -409,7 +418,7 @@ pub fn crowded(out: &mut Output) {
     );
 }
 
-impl<'a, 'c, C: Cells> Call<'a, 'c, C> {
+impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {
     /// The writer of the reply, in the client's version of the protocol.
     #[inline]
     pub fn reply(&mut self) -> Encoder<'_> {

@@ -1,10 +1,10 @@
 //! One turn of a worker: the requests of many connections, three passes at a time.
 //!
-//! The worker reads each ready connection into the turn's one input buffer ([`Turn::space`], [`Turn::received`]),
-//! which decodes every complete request. [`Turn::execute`] then goes over the requests in blocks: the memory that a
+//! The worker reads each ready connection into the turn's one input buffer ([`RequestBatch::space`], [`RequestBatch::received`]),
+//! which decodes every complete request. [`RequestBatch::execute`] then goes over the requests in blocks: the memory that a
 //! block's keys live in is fetched for all of them at once, so that the misses overlap, and the requests are executed
 //! in their order. Their answers stand one after another in one output, which the worker sends
-//! ([`Turn::answer`]).
+//! ([`RequestBatch::answer`]).
 //!
 //! Bounds: a connection is read at most [`READ_LEN`] bytes a turn; it is answered at most `ANSWER_LEN_MAX` bytes and
 //! one more request's answer, the rest of its requests waits until that has been sent. So it does after long requests.
@@ -26,7 +26,7 @@ use std::ops::Range;
 use std::sync::atomic::Ordering;
 
 use ringhold_cluster::replication::Ticket;
-use ringhold_cluster::timing::LOAN_MAX;
+use ringhold_cluster::timing::HOT_KEY_LEASE_MAX;
 use ringhold_store::hash::KeyHash;
 use ringhold_types::id::NamespaceId;
 use ringhold_types::limits::VALUE_LEN_CEILING;
@@ -40,7 +40,7 @@ use crate::dispatch::prefetch::{Place, ShardSet};
 use crate::forward_frame::Outcome;
 use crate::load::Sampler;
 use crate::output::{Insert, Output};
-use crate::session::{Fate, Session, Speaks};
+use crate::session::{Disposition, ProtocolState, Session};
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 use decode::{decode_http, decode_resp, end_with_last};
@@ -72,14 +72,14 @@ pub trait Sessions {
 
 /// The requests and answers of one turn.
 #[derive(Debug)]
-pub struct Turn {
+pub struct RequestBatch {
     input: Vec<u8>,
     /// The bytes of `input` that are taken.
     input_len: usize,
     /// The arguments of all RESP commands, as ranges of `input`.
     ranges: Vec<Range<usize>>,
     requests: Vec<Request>,
-    reads: Vec<Read>,
+    reads: Vec<ConnectionInput>,
     answers: Vec<Answer>,
     output: Output,
     /// What the turn's requests did beside reading and writing their own entries, in bytes touched.
@@ -107,7 +107,7 @@ pub struct Turn {
 
 /// What one connection contributed.
 #[derive(Clone, Debug)]
-struct Read {
+struct ConnectionInput {
     connection: usize,
     /// Its bytes in the input.
     bytes: Range<usize>,
@@ -124,11 +124,11 @@ struct Request {
     place: Option<Place>,
     /// Where its first byte is.
     start: usize,
-    what: What,
+    what: RequestKind,
 }
 
 #[derive(Clone, Debug)]
-enum What {
+enum RequestKind {
     Resp {
         args: Range<usize>,
         command: Option<CommandId>,
@@ -161,34 +161,38 @@ enum What {
 impl Request {
     /// Whether what its client may send changes when it succeeds.
     fn may_authenticate(&self) -> bool {
-        matches!(self.what, What::Resp { command: Some(CommandId::Auth | CommandId::Hello), .. })
+        matches!(
+            self.what,
+            RequestKind::Resp { command: Some(CommandId::Auth | CommandId::Hello), .. }
+        )
     }
 
     /// What is computed from its first key.
     fn key(&self) -> Option<KeyHash> {
         match &self.what {
-            What::Resp { key, .. } => *key,
-            What::Http { key, .. } => Some(*key),
-            What::RespBroken(_) | What::HttpRefused(_) | What::HandOver | What::HttpContinue => {
-                None
-            }
+            RequestKind::Resp { key, .. } => *key,
+            RequestKind::Http { key, .. } => Some(*key),
+            RequestKind::RespBroken(_)
+            | RequestKind::HttpRefused(_)
+            | RequestKind::HandOver
+            | RequestKind::HttpContinue => None,
         }
     }
 
     #[inline]
     fn is_get(&self) -> bool {
-        matches!(self.what, What::Resp { command: Some(CommandId::Get), .. })
+        matches!(self.what, RequestKind::Resp { command: Some(CommandId::Get), .. })
     }
 
     /// What the bytes from `start` on ask for.
     #[inline(always)]
-    fn new(start: usize, what: What) -> Self {
+    fn new(start: usize, what: RequestKind) -> Self {
         let place = match &what {
-            What::Resp { key, namespace, command, .. } => {
+            RequestKind::Resp { key, namespace, command, .. } => {
                 let may_write = *command != Some(CommandId::Get);
                 key.map(|at| Place::new(*namespace, at, may_write))
             }
-            What::Http { key, plain, .. } => {
+            RequestKind::Http { key, plain, .. } => {
                 let (namespace, may_write) = match plain {
                     None => (NamespaceId::DEFAULT, true),
                     Some(plain) => {
@@ -197,9 +201,10 @@ impl Request {
                 };
                 Some(Place::new(namespace, *key, may_write))
             }
-            What::RespBroken(_) | What::HttpRefused(_) | What::HandOver | What::HttpContinue => {
-                None
-            }
+            RequestKind::RespBroken(_)
+            | RequestKind::HttpRefused(_)
+            | RequestKind::HandOver
+            | RequestKind::HttpContinue => None,
         };
         Self { place, start, what }
     }
@@ -225,7 +230,7 @@ struct Answer {
     inserts: Range<usize>,
 }
 
-impl Turn {
+impl RequestBatch {
     /// An empty turn of worker `worker`; it takes a megabyte for its input.
     #[must_use]
     pub fn new(node: &NodeState, worker: usize) -> Self {
@@ -291,7 +296,7 @@ impl Turn {
         &mut self.input[from..from + READ_LEN]
     }
 
-    /// Notes that `len` bytes were put where [`Turn::space`] said, and decodes what is complete.
+    /// Notes that `len` bytes were put where [`RequestBatch::space`] said, and decodes what is complete.
     pub fn received(
         &mut self,
         node: &NodeState,
@@ -300,7 +305,7 @@ impl Turn {
         len: usize,
     ) {
         self.counts.add(Counter::BytesIn, len as u64);
-        if session.fate != Fate::Open {
+        if session.fate != Disposition::Open {
             // Only its last replies are waited for; what is left of its bytes is the control plane's.
             session.is_paused = false;
             return self.pass(connection);
@@ -315,7 +320,7 @@ impl Turn {
         session.is_paused = false;
         let first = self.requests.len();
         let decoded = match &mut session.speaks {
-            Speaks::Resp(resp) => {
+            ProtocolState::Resp(resp) => {
                 let limits = resp.limits(VALUE_LEN_CEILING);
                 let decoded = decode_resp(self, node, resp, limits, start..end);
                 session.has_work = !resp.is_authenticated
@@ -323,7 +328,7 @@ impl Turn {
                     && self.requests[first..].last().is_some_and(Request::may_authenticate);
                 decoded
             }
-            Speaks::Http(http) => {
+            ProtocolState::Http(http) => {
                 let is_body_apart = session.incoming.is_some();
                 let decoded = decode_http(self, node, http, start..end, is_body_apart);
                 let is_leaving = node.process.is_leaving.load(Ordering::Relaxed);
@@ -335,7 +340,7 @@ impl Turn {
                 }
             }
         };
-        self.reads.push(Read {
+        self.reads.push(ConnectionInput {
             connection,
             bytes: start..end,
             requests: first..self.requests.len(),
@@ -388,14 +393,14 @@ impl Turn {
     fn pass(&mut self, connection: usize) {
         let (start, request) = (self.input_len, self.requests.len());
         let (bytes, requests) = (start..start, request..request);
-        self.reads.push(Read { connection, bytes, requests, decoded: start });
+        self.reads.push(ConnectionInput { connection, bytes, requests, decoded: start });
     }
 
     /// Notes what another member has answered, if it may be told to others who ask the same; to be called before the session
     /// is told.
     pub fn answered(&mut self, ticket: Ticket, outcome: Outcome<'_>) {
         if let Outcome::Lent(micros, answer) = outcome {
-            let length = Duration::from_micros(micros.into()).min(LOAN_MAX);
+            let length = Duration::from_micros(micros.into()).min(HOT_KEY_LEASE_MAX);
             self.borrowed.lent(ticket, length, answer);
         }
     }
@@ -410,7 +415,7 @@ impl Turn {
     ///
     /// # Panics
     ///
-    /// Unless `number` < [`Turn::answers`].
+    /// Unless `number` < [`RequestBatch::answers`].
     #[must_use]
     pub fn answer(&self, number: usize) -> AnswerRef<'_> {
         let answer = &self.answers[number];

@@ -78,7 +78,7 @@ encoded_enum!(Language, "protocol" { 2 => Resp2, 3 => Resp3, 4 => Http });
 
 /// A request for another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ask<'a> {
+pub struct ForwardedRequest<'a> {
     /// The asker's name for it.
     pub ticket: Ticket,
     /// It is about the slots that this map gives the receiver; 0: about the slots of its keys.
@@ -110,7 +110,7 @@ pub enum Outcome<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
     /// To be executed.
-    Ask(Ask<'a>),
+    ForwardedRequest(ForwardedRequest<'a>),
     /// What came of a request.
     Answer {
         /// The asker's name for it.
@@ -131,7 +131,7 @@ impl<'a> Frame<'a> {
     /// Its bytes.
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
-        let (Self::Ask(Ask { bytes, .. })
+        let (Self::ForwardedRequest(ForwardedRequest { bytes, .. })
         | Self::Answer { outcome: Outcome::Done(bytes) | Outcome::Lent(_, bytes), .. }) = self
         else {
             return self.with_room(HEAD_LEN_MAX);
@@ -143,7 +143,7 @@ impl<'a> Frame<'a> {
     fn with_room(self, capacity: usize) -> Vec<u8> {
         let mut out = Vec::with_capacity(capacity);
         match self {
-            Self::Ask(ask) => {
+            Self::ForwardedRequest(ask) => {
                 out.push(if ask.wants_loan { ASK_LOAN } else { ASK });
                 out.extend_from_slice(&ask.ticket.0.to_le_bytes());
                 out.extend_from_slice(&ask.map.0.to_le_bytes());
@@ -191,7 +191,14 @@ impl<'a> Frame<'a> {
                 let namespace = NamespaceId::decode(&mut reader)?;
                 let language = Language::decode(&mut reader)?;
                 let (wants_loan, bytes) = (tag == ASK_LOAN, reader.bytes()?);
-                Self::Ask(Ask { ticket, map, namespace, language, wants_loan, bytes })
+                Self::ForwardedRequest(ForwardedRequest {
+                    ticket,
+                    map,
+                    namespace,
+                    language,
+                    wants_loan,
+                    bytes,
+                })
             }
             ANSWER => {
                 let outcome = match u8::decode(&mut reader)? {
@@ -288,7 +295,7 @@ mod tests {
 
     #[test]
     fn a_frame_is_what_was_sent() {
-        let ask = Ask {
+        let ask = ForwardedRequest {
             ticket: ticket(3, 9, 77),
             map: MapIdx(4),
             namespace: NamespaceId(2),
@@ -297,8 +304,8 @@ mod tests {
             bytes: b"*1\r\n$4\r\nPING\r\n",
         };
         for frame in [
-            Frame::Ask(ask),
-            Frame::Ask(Ask { wants_loan: true, ..ask }),
+            Frame::ForwardedRequest(ask),
+            Frame::ForwardedRequest(ForwardedRequest { wants_loan: true, ..ask }),
             Frame::Answer {
                 ticket: ask.ticket,
                 map: MapIdx(0),

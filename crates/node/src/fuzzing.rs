@@ -20,7 +20,7 @@ use crate::membership::controller::To;
 use crate::membership::peers::{Frames, PeerOut, Peers};
 use crate::shard::content_types::{ContentTypes, OwnContentType};
 use crate::shard::effect::{self, Effect, Writer};
-use crate::shard::invalidation::News;
+use crate::shard::invalidation::Invalidations;
 
 /// Reads a frame of [`crate::forward_frame`]; whether it is one.
 ///
@@ -33,7 +33,10 @@ pub fn forwarded(bytes: &[u8]) -> bool {
     assert!(worker.is_none_or(|worker| worker <= 4), "a frame is for a worker that there is");
     let Ok(frame) = Frame::from_bytes(bytes) else { return false };
     assert_eq!(Frame::from_bytes(&frame.to_bytes()), Ok(frame));
-    assert_eq!(forward_frame::ticket_of(bytes).is_some(), matches!(frame, Frame::Ask(_)));
+    assert_eq!(
+        forward_frame::ticket_of(bytes).is_some(),
+        matches!(frame, Frame::ForwardedRequest(_))
+    );
     true
 }
 
@@ -44,9 +47,9 @@ pub fn forwarded(bytes: &[u8]) -> bool {
 /// When a property does not hold.
 #[must_use]
 pub fn changes(bytes: &[u8]) -> bool {
-    let Ok(news) = News::from_bytes(bytes) else { return false };
+    let Ok(news) = Invalidations::from_bytes(bytes) else { return false };
     assert!(news.changed.len() <= bytes.len(), "nothing is read that was not sent");
-    assert_eq!(News::from_bytes(&news.to_bytes()), Ok(news));
+    assert_eq!(Invalidations::from_bytes(&news.to_bytes()), Ok(news));
     true
 }
 
@@ -252,7 +255,7 @@ mod tests {
     use ringhold_types::time::UnixTime;
 
     use super::*;
-    use crate::forward_frame::{Ask, Language, Outcome, ticket};
+    use crate::forward_frame::{ForwardedRequest, Language, Outcome, ticket};
 
     /// Has `read` read `seed` and what becomes of it when bytes are changed, cut off and added.
     fn each_way(seed: &[u8], read: impl Fn(&[u8])) {
@@ -275,7 +278,7 @@ mod tests {
 
     #[test]
     fn bytes_of_other_nodes_are_read_or_refused() {
-        let ask = Ask {
+        let ask = ForwardedRequest {
             wants_loan: false,
             ticket: ticket(1, 2, 3),
             map: MapIdx(4),
@@ -285,16 +288,16 @@ mod tests {
         };
         let outcome = Outcome::Elsewhere(MapIdx(9));
         let answer = Frame::Answer { ticket: ask.ticket, map: MapIdx(0), outcome };
-        for frame in [Frame::Ask(ask), answer] {
+        for frame in [Frame::ForwardedRequest(ask), answer] {
             assert!(forwarded(&frame.to_bytes()));
             each_way(&frame.to_bytes(), |bytes| {
                 let _is_one = forwarded(bytes);
             });
         }
-        let news = News {
+        let news = Invalidations {
             served: (100..900).filter_map(Slot::new).collect(),
             changed: vec![(Slot::MIN, 3), (Slot::of_key(b"k"), u8::MAX)],
-            ..News::default()
+            ..Invalidations::default()
         };
         assert!(changes(&news.to_bytes()));
         each_way(&news.to_bytes(), |bytes| {
@@ -323,10 +326,10 @@ mod tests {
         check(&framed(0, Control::MapWhole { map: Arc::new(map) }.to_bytes()), &frames);
         let message = Message { slot: Slot::MIN, body: Body::GaveUp { sid: 1 } };
         check(&framed(1, message.to_bytes()), &frames);
-        check(&framed(2, Frame::Ask(ask).to_bytes()), &frames);
+        check(&framed(2, Frame::ForwardedRequest(ask).to_bytes()), &frames);
         // From whom, to whom, for which lane, how that one is heard; what has arrived, the number, the one before.
         let head = [&APART.to_bytes()[..], &FOUNDER.to_bytes(), &[4, 2, 0, 1, 0]].concat();
-        check(&framed(3, [head, Frame::Ask(ask).to_bytes()].concat()), &frames);
+        check(&framed(3, [head, Frame::ForwardedRequest(ask).to_bytes()].concat()), &frames);
         assert_eq!(taken, 6, "all that is right is taken");
     }
 }

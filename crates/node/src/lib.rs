@@ -1,8 +1,8 @@
 //! One whole Ringhold node as deterministic state machines: each is given the time and an input, and hands back
 //! everything it wants done.
 //!
-//! [`shard::ShardCell`] is one shard of memory with the order of its slots; [`session::Session`] is a client
-//! connection's protocol state; [`dispatch::Turn`] carries the requests of many connections through both, three
+//! [`shard::ShardState`] is one shard of memory with the order of its slots; [`session::Session`] is a client
+//! connection's protocol state; [`dispatch::RequestBatch`] carries the requests of many connections through both, three
 //! passes at a time. This crate knows nothing of sockets, threads, clocks and files: the edge reads, locks and
 //! writes, the simulator does the same without devices.
 

@@ -9,4 +9,4 @@ pub(crate) const REPLY_LEN_MAX: usize = 64 * 1024 * 1024;
 /// What stands for a reply that is one too many.
 pub(crate) const REPLIES_TOO_LONG: &str = "ERR executed, but the replies would exceed 64 MiB";
 /// Ends the `Cache-Status` of a value that any node had better be asked for.
-pub const HOT: &str = "; detail=hot";
+pub const HOT_KEY_MARKER: &str = "; detail=hot";

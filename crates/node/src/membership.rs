@@ -1,6 +1,6 @@
-//! What makes a process a member of a cluster: its [`Core`], its connections ([`Peers`]) and its shards, as one machine.
+//! What makes a process a member of a cluster: its [`Controller`], its connections ([`Peers`]) and its shards, as one machine.
 //!
-//! [`Participant`] is given the time and an input at a time and hands back what it wants dialled, sent and written. The
+//! [`MemberMachine`] is given the time and an input at a time and hands back what it wants dialled, sent and written. The
 //! shards are the caller's ([`Shards`]), since others step them as well; what they want sent comes back as
 //! [`Input::Messages`].
 //!
@@ -29,10 +29,10 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::membership::controller::{
-    Core, Identity, Input as CoreInput, Output as CoreOutput, Sender,
+    Controller, Identity, Input as CoreInput, Output as CoreOutput, Sender,
 };
 use crate::membership::peers::{Call, FOLLOWS, Frames, Lane, PeerOut, Peers};
-use crate::shard::ShardCell;
+use crate::shard::ShardState;
 
 /// The longest list whose memory is kept to be used again: a change of the map has thousands of slots say something.
 const SPARE_MAX: usize = 64;
@@ -47,7 +47,7 @@ pub trait Steps {
     fn count(&self) -> usize;
 
     /// Calls `step` with shard `idx`, under its lock, and takes what the shard then wants done.
-    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardCell));
+    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState));
 
     /// Looks for the entries that these messages are about, many at a time, so that the processor has them when each is acted on.
     fn search(&self, messages: &[Message]) -> Vec<Probe>;
@@ -77,7 +77,7 @@ pub enum Input<'a> {
     Start,
     /// 10 ms have passed, or more while this node is alone.
     Tick,
-    /// Copies that are being filled may be sent more; see [`Participant::is_transferring`].
+    /// Copies that are being filled may be sent more; see [`MemberMachine::is_transferring`].
     Transfer {
         /// So many bytes, but whole entries.
         len: usize,
@@ -266,8 +266,8 @@ pub enum Write {
 
 /// One node of a cluster, or one that wants to be.
 #[derive(Debug)]
-pub struct Participant {
-    core: Core,
+pub struct MemberMachine {
+    core: Controller,
     peers: Peers,
     /// Whose log is written.
     header: Header,
@@ -289,7 +289,7 @@ pub struct Participant {
     spare: Vec<PeerOut>,
 }
 
-impl Participant {
+impl MemberMachine {
     /// A process that comes into its cluster by `origin`, at `seeds` if it needs any. The connections that it asks for
     /// have numbers from `dialled_from` on; those that are accepted must be below.
     #[must_use]
@@ -303,12 +303,14 @@ impl Participant {
         let mut first = Vec::new();
         let mut cluster = ClusterId(0);
         let core = match origin {
-            Origin::Found(founding) => Core::found(now.instant, identity, *founding, &mut first),
+            Origin::Found(founding) => {
+                Controller::found(now.instant, identity, *founding, &mut first)
+            }
             Origin::Recover(recovered) => {
                 cluster = recovered.header.cluster;
-                Core::recover(now.instant, identity, recovered, &mut first)
+                Controller::recover(now.instant, identity, recovered, &mut first)
             }
-            Origin::Join => Core::join(now.instant, identity),
+            Origin::Join => Controller::join(now.instant, identity),
         };
         Self {
             core,
@@ -329,7 +331,7 @@ impl Participant {
 
     /// Its part of the cluster.
     #[must_use]
-    pub fn core(&self) -> &Core {
+    pub fn core(&self) -> &Controller {
         &self.core
     }
 

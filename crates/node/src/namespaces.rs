@@ -13,7 +13,7 @@ use ringhold_types::limits::{DATABASES, NAMESPACES_MAX};
 use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::database;
 
-use crate::shard::access::{Cells, with_room};
+use crate::shard::access::{ShardLocks, with_room};
 
 /// The most bytes of a namespace's name.
 pub const NAME_LEN_MAX: usize = 64;
@@ -249,7 +249,7 @@ fn is_name(name: &str) -> bool {
 /// # Errors
 ///
 /// [`UpdateError`]: there is no room for its bookkeeping; some shards may have been told.
-pub fn configure<C: Cells>(
+pub fn configure<C: ShardLocks>(
     cells: &C,
     namespace: &Namespace,
     now: Now,
@@ -267,7 +267,7 @@ pub fn configure<C: Cells>(
 }
 
 /// Takes everything of a namespace that is gone out of every shard.
-pub fn drop_from<C: Cells>(cells: &C, id: NamespaceId) {
+pub fn drop_from<C: ShardLocks>(cells: &C, id: NamespaceId) {
     for idx in 0..cells.count() {
         cells.write(idx).drop_namespace(id);
     }

@@ -16,21 +16,21 @@ use ringhold_types::time::{Instant, Now};
 use ringhold_wire::http::decode::Decoder as HttpDecoder;
 use ringhold_wire::resp::decode::Decoder as RespDecoder;
 
-use crate::buffer_budget::{FREE_LEN_MAX, Held, Waiting};
+use crate::buffer_budget::{BufferBudget, FREE_LEN_MAX, Waiting};
 use crate::client_registry::{ClientRecord, Input};
 use crate::commands::{crowded, forget_watched, http as execute_http, too_slow};
 use crate::output::Output;
 use crate::session::http::HttpSession;
 use crate::session::large_value::{Body, Incoming};
-use crate::session::reply_queue::Backlog;
 pub use crate::session::reply_queue::Progress;
+use crate::session::reply_queue::ReplyQueue;
 use crate::session::resp::{Replies, RespSession};
-use crate::shard::access::{Access, Cells};
+use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 
 /// What becomes of a connection once its answers have left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum Disposition {
     /// It stays.
     Open,
     /// It is served by the control plane from its first unexecuted byte on.
@@ -44,7 +44,7 @@ pub enum Fate {
 #[expect(clippy::struct_excessive_bools, reason = "facts about a connection, in any combination")]
 pub struct Session {
     /// What its client speaks.
-    pub(crate) speaks: Speaks,
+    pub(crate) speaks: ProtocolState,
     /// Bytes that were received and belong to no executed request.
     pub(crate) leftover: Vec<u8>,
     /// The bytes that the node's account has for it.
@@ -58,7 +58,7 @@ pub struct Session {
     /// Since when it waits for others to hold less.
     pub(crate) awaits_room: Option<Waiting>,
     /// What becomes of the connection.
-    pub(crate) fate: Fate,
+    pub(crate) fate: Disposition,
     /// Whether the leftover may hold a whole request (execution stopped because of the length of the answers).
     pub(crate) has_work: bool,
     /// Whether its requests wait for the end of a pause.
@@ -70,18 +70,18 @@ pub struct Session {
     /// A large value that is being received.
     pub(crate) incoming: Option<Box<Incoming>>,
     /// Replies that cannot leave yet.
-    pub(crate) backlog: Option<Box<Backlog>>,
+    pub(crate) backlog: Option<Box<ReplyQueue>>,
     /// Since when its next request waits for somebody who can execute it.
     pub(crate) held_since: Option<Instant>,
     /// When what waits is to be looked at again, whatever comes.
     pub(crate) care: Option<Instant>,
     /// What it is, if it is no client's: the one request of another member.
-    pub(crate) guest: Option<Guest>,
+    pub(crate) guest: Option<ForwardedOrigin>,
 }
 
 /// A request of another member that is executed here.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Guest {
+pub(crate) struct ForwardedOrigin {
     /// Who asks.
     pub(crate) from: Member,
     /// It is about the slots that this map gives this member; 0: about those of its keys.
@@ -120,7 +120,7 @@ pub(crate) enum Loan {
 
 /// The protocol of a connection.
 #[derive(Debug)]
-pub(crate) enum Speaks {
+pub(crate) enum ProtocolState {
     Resp(RespSession),
     Http(HttpSession),
 }
@@ -129,7 +129,7 @@ impl Session {
     /// A session that speaks RESP.
     #[must_use]
     pub fn resp(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
-        Self::new(Speaks::Resp(RespSession::new(record, is_password_required)))
+        Self::new(ProtocolState::Resp(RespSession::new(record, is_password_required)))
     }
 
     /// A session that speaks RESP and is shown the cluster.
@@ -137,19 +137,19 @@ impl Session {
     pub fn resp_cluster(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
         let mut resp = RespSession::new(record, is_password_required);
         resp.is_cluster_view = true;
-        Self::new(Speaks::Resp(resp))
+        Self::new(ProtocolState::Resp(resp))
     }
 
     /// A session that speaks HTTP.
     #[must_use]
     pub fn http() -> Self {
-        Self::new(Speaks::Http(HttpSession::default()))
+        Self::new(ProtocolState::Http(HttpSession::default()))
     }
 
     /// A session that speaks HTTP with this process itself, which needs no password.
     #[must_use]
     pub fn http_of_node() -> Self {
-        Self::new(Speaks::Http(HttpSession { is_trusted: true, ..HttpSession::default() }))
+        Self::new(ProtocolState::Http(HttpSession { is_trusted: true, ..HttpSession::default() }))
     }
 
     /// A session that speaks HTTP, for one request whose body has come: what is received is its head, with the body's
@@ -160,7 +160,7 @@ impl Session {
         Self { incoming, ..Self::http() }
     }
 
-    fn new(speaks: Speaks) -> Self {
+    fn new(speaks: ProtocolState) -> Self {
         Self {
             speaks,
             leftover: Vec::new(),
@@ -169,7 +169,7 @@ impl Session {
             is_served: false,
             is_put_off: false,
             awaits_room: None,
-            fate: Fate::Open,
+            fate: Disposition::Open,
             has_work: false,
             is_paused: false,
             turns_served: 0,
@@ -186,8 +186,8 @@ impl Session {
     pub(crate) fn forget_progress(&mut self) {
         self.missing = 0;
         match &mut self.speaks {
-            Speaks::Resp(resp) => resp.decoder = RespDecoder::new(),
-            Speaks::Http(http) => http.decoder = HttpDecoder::new(),
+            ProtocolState::Resp(resp) => resp.decoder = RespDecoder::new(),
+            ProtocolState::Http(http) => http.decoder = HttpDecoder::new(),
         }
     }
 
@@ -199,7 +199,7 @@ impl Session {
 
     /// What becomes of the connection once its answers have left.
     #[must_use]
-    pub fn fate(&self) -> Fate {
+    pub fn fate(&self) -> Disposition {
         self.fate
     }
 
@@ -226,7 +226,7 @@ impl Session {
     }
 
     /// Has it go first, unless another does; whether it does.
-    fn go_first(&mut self, account: &Held) -> bool {
+    fn go_first(&mut self, account: &BufferBudget) -> bool {
         if !self.is_first && account.go_first() {
             (self.is_first, self.is_served) = (true, false);
         }
@@ -236,7 +236,7 @@ impl Session {
     /// Lets others go first, once the request is executed that it went first for and its answer is taken; `unsent_len`: the
     /// bytes of its answers that are not.
     #[inline]
-    pub fn let_others(&mut self, account: &Held, unsent_len: usize) {
+    pub fn let_others(&mut self, account: &BufferBudget, unsent_len: usize) {
         if self.is_first && self.is_served && unsent_len <= FREE_LEN_MAX {
             self.is_first = false;
             account.let_others();
@@ -263,7 +263,7 @@ impl Session {
     /// Whether a command of it waits that is not to be ended now: nothing is to be done with what it sends.
     #[must_use]
     pub fn is_waiting(&self, node: &NodeState, now: Now) -> bool {
-        let Speaks::Resp(RespSession { wait: Some(wait), record, .. }) = &self.speaks else {
+        let ProtocolState::Resp(RespSession { wait: Some(wait), record, .. }) = &self.speaks else {
             return false;
         };
         !record.is_unblocked()
@@ -275,21 +275,21 @@ impl Session {
     #[must_use]
     pub fn wait_end(&self) -> Option<Instant> {
         match &self.speaks {
-            Speaks::Resp(resp) => resp.wait.and_then(|wait| wait.until),
-            Speaks::Http(_) => None,
+            ProtocolState::Resp(resp) => resp.wait.and_then(|wait| wait.until),
+            ProtocolState::Http(_) => None,
         }
     }
 
     /// Whether a command of it waits, ended or not.
     #[must_use]
     pub fn has_wait(&self) -> bool {
-        matches!(&self.speaks, Speaks::Resp(resp) if resp.wait.is_some())
+        matches!(&self.speaks, ProtocolState::Resp(resp) if resp.wait.is_some())
     }
 
     /// Whether it waits for nothing but bytes of its next request, of which none has been received.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.fate == Fate::Open
+        self.fate == Disposition::Open
             && self.leftover.is_empty()
             && self.incoming.is_none()
             && self.backlog.is_none()
@@ -327,14 +327,14 @@ impl Session {
     /// Counts a turn that had a whole request of it, and has others know what it did.
     pub(crate) fn note_turn(&mut self, now: Now) {
         self.turns_served = self.turns_served.wrapping_add(1);
-        if let Speaks::Resp(resp) = &self.speaks {
+        if let ProtocolState::Resp(resp) = &self.speaks {
             resp.record.update(resp.state(now));
         }
     }
 
     /// Has others know what it holds of requests.
     pub(crate) fn tell_held(&self, node: &NodeState) {
-        let Speaks::Resp(resp) = &self.speaks else { return };
+        let ProtocolState::Resp(resp) = &self.speaks else { return };
         let (len, room) = (self.leftover.len(), self.leftover.capacity());
         resp.record.hold_input(Input {
             len,
@@ -348,13 +348,13 @@ impl Session {
     /// Gives up a request that comes too slowly, or waits for room in vain: appends what its client is told, if it is to be
     /// told anything.
     pub fn give_up(&mut self, node: &NodeState, out: &mut Output) {
-        self.fate = Fate::Close;
+        self.fate = Disposition::Close;
         let is_crowded = self.awaits_room();
         match &self.speaks {
-            Speaks::Resp(resp) if resp.replies != Replies::On => {}
-            Speaks::Resp(_) if is_crowded => crowded(out),
-            Speaks::Resp(_) => too_slow(out),
-            Speaks::Http(_) => {
+            ProtocolState::Resp(resp) if resp.replies != Replies::On => {}
+            ProtocolState::Resp(_) if is_crowded => crowded(out),
+            ProtocolState::Resp(_) => too_slow(out),
+            ProtocolState::Http(_) => {
                 let why =
                     if is_crowded { execute_http::crowded() } else { execute_http::too_slow() };
                 execute_http::refused(&why, node, out);
@@ -366,19 +366,19 @@ impl Session {
     #[must_use]
     pub fn record(&self) -> Option<&Arc<ClientRecord>> {
         match &self.speaks {
-            Speaks::Resp(resp) => Some(&resp.record),
-            Speaks::Http(_) => None,
+            ProtocolState::Resp(resp) => Some(&resp.record),
+            ProtocolState::Http(_) => None,
         }
     }
 
     /// Ends it: what it holds in the shards is given back. To be called once, before it is dropped.
-    pub fn end<C: Cells>(&mut self, cells: &C, node: &NodeState) {
+    pub fn end<C: ShardLocks>(&mut self, cells: &C, node: &NodeState) {
         node.held.change(std::mem::take(&mut self.held), 0);
         self.is_served = true;
         self.let_others(&node.held, 0);
         self.incoming = None;
         self.backlog = None;
-        if let Speaks::Resp(resp) = &mut self.speaks {
+        if let ProtocolState::Resp(resp) = &mut self.speaks {
             forget_watched(resp, &mut Access::each(cells));
         }
     }

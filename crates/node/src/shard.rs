@@ -1,6 +1,6 @@
 //! One shard of memory with the state of its slots, so that data and its order can never part.
 //!
-//! A [`ShardCell`] executes what is asked of its keys and stamps every change with the slot's next version. It is
+//! A [`ShardState`] executes what is asked of its keys and stamps every change with the slot's next version. It is
 //! `&mut self` for changes and `&self` for look-ups; the edge puts a lock around it, the simulator nothing.
 //!
 //! Invariant: the version of a slot never decreases.
@@ -50,7 +50,7 @@ pub struct Key<'a> {
 
 /// One shard and its slots.
 #[derive(Debug)]
-pub struct ShardCell {
+pub struct ShardState {
     idx: usize,
     shard: Shard,
     log: CellLog,
@@ -211,7 +211,7 @@ impl CellLog {
     }
 }
 
-impl ShardCell {
+impl ShardState {
     /// Shard `idx` of a node whose engine has this geometry, with nothing in it.
     #[must_use]
     pub fn new(idx: usize, geometry: &Geometry, seed: HashSeed, budget: &Arc<Budget>) -> Self {
@@ -367,7 +367,7 @@ impl ShardCell {
         outcome
     }
 
-    /// Looks `key` up and counts a hit, if what is there can be told at once: see [`ShardCell::finish`].
+    /// Looks `key` up and counts a hit, if what is there can be told at once: see [`ShardState::finish`].
     #[inline]
     #[must_use]
     pub fn tell(&self, key: Key<'_>, now: Now) -> Option<Lookup<'_>> {
@@ -395,7 +395,7 @@ impl ShardCell {
         Some(self.shard.finish(probe, key, self.read_clock(probe, now)?))
     }
 
-    /// The value that a probe has found, if it can be told at once and no more has to be looked at ([`ShardCell::finish`]);
+    /// The value that a probe has found, if it can be told at once and no more has to be looked at ([`ShardState::finish`]);
     /// that counts as a hit.
     #[inline(always)]
     #[must_use]

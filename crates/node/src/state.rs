@@ -10,7 +10,7 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::resp::table::CommandId;
 
 use crate::auth::Passwords;
-use crate::buffer_budget::Held;
+use crate::buffer_budget::BufferBudget;
 use crate::client_registry::Clients;
 use crate::load::Load;
 use crate::namespaces::Namespaces;
@@ -54,7 +54,7 @@ pub struct NodeState {
     /// The RESP clients.
     pub clients: Clients,
     /// What connections hold of incomplete requests.
-    pub held: Held,
+    pub held: BufferBudget,
     /// The counters.
     pub stats: Stats,
     /// What requests cost, by slot.

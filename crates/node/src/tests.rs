@@ -15,30 +15,30 @@ use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::time::{Instant, Now};
 
 use crate::auth::Passwords;
-use crate::buffer_budget::{FREE_LEN_MAX, HELD_LEN_MAX, Held};
+use crate::buffer_budget::{BufferBudget, FREE_LEN_MAX, HELD_LEN_MAX};
 use crate::client_registry::{ClientRecord, Clients};
-use crate::dispatch::{Sessions, Turn};
+use crate::dispatch::{RequestBatch, Sessions};
 use crate::forward_frame::Length;
 use crate::load::Load;
 use crate::session::Session;
-use crate::shard::ShardCell;
-use crate::shard::access::Cells;
+use crate::shard::ShardState;
+use crate::shard::access::ShardLocks;
 use crate::state::{Disabled, Newest, NodeState, Process, Tunables, http_fields};
 use crate::stats::{Calls, Counter, Stats};
 
 /// Cells behind no lock: a double use panics.
-pub(crate) struct Bare(Vec<RefCell<ShardCell>>);
+pub(crate) struct Bare(Vec<RefCell<ShardState>>);
 
-impl Cells for Bare {
-    type Read<'a> = Ref<'a, ShardCell>;
-    type Write<'a> = RefMut<'a, ShardCell>;
+impl ShardLocks for Bare {
+    type Read<'a> = Ref<'a, ShardState>;
+    type Write<'a> = RefMut<'a, ShardState>;
     type Routes<'a> = &'a Option<Arc<View>>;
 
     fn routes(&self) -> Self::Routes<'_> {
         &None
     }
 
-    fn settle(&self, _cell: &mut ShardCell, _now: Now) {}
+    fn settle(&self, _cell: &mut ShardState, _now: Now) {}
 
     fn send_request(&self, _to: Member, _frame: Vec<u8>) {}
 
@@ -75,7 +75,7 @@ pub(crate) fn bare_cells() -> Bare {
     let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
     let geometry = Geometry::new(&config).expect("it can be divided");
     let budget = Budget::new(&geometry);
-    let cell = |idx| RefCell::new(ShardCell::new(idx, &geometry, hash_seed(), &budget));
+    let cell = |idx| RefCell::new(ShardState::new(idx, &geometry, hash_seed(), &budget));
     Bare((0..geometry.shards).map(cell).collect())
 }
 
@@ -91,7 +91,7 @@ impl Sessions for One {
 struct World {
     node: NodeState,
     cells: Bare,
-    turn: Turn,
+    turn: RequestBatch,
     one: One,
     now: Now,
 }
@@ -104,7 +104,7 @@ impl World {
         let seed = HashSeed::new(7);
         let now = Now { instant: Instant(1), unix_micros: 1_800_000_000_000_000 };
         let cells = (0..geometry.shards)
-            .map(|idx| RefCell::new(ShardCell::new(idx, &geometry, seed, &budget)))
+            .map(|idx| RefCell::new(ShardState::new(idx, &geometry, seed, &budget)))
             .collect();
         let node = NodeState {
             name: "test".to_owned(),
@@ -123,14 +123,14 @@ impl World {
             content_types: Arc::default(),
             tunables: Tunables::new(0, 1),
             clients: Clients::default(),
-            held: Held::default(),
+            held: BufferBudget::default(),
             stats: Stats::new(1),
             load: Load::off(),
             operations: Default::default(),
             process: Process::default(),
             newest: Newest::default(),
         };
-        let turn = Turn::new(&node, 0);
+        let turn = RequestBatch::new(&node, 0);
         Self { node, cells: Bare(cells), turn, one: One(session(now)), now }
     }
 
@@ -223,7 +223,7 @@ fn a_long_answer_is_put_together_when_there_is_room() {
     let given_up =
         "-TRYAGAIN too many bytes of commands and answers are held for all clients, try again\r\n";
     world.check("", given_up);
-    assert_eq!(world.one.0.fate(), crate::session::Fate::Close);
+    assert_eq!(world.one.0.fate(), crate::session::Disposition::Close);
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ringhold_node::shard::access::{Access, with_room};
-use ringhold_node::shard::{Key, ShardCell};
+use ringhold_node::shard::{Key, ShardState};
 use ringhold_store::budget::{Budget, ConfigError, EngineConfig, Geometry};
 use ringhold_store::entry::{
     Decision, KIND_BYTES, Lookup, Outcome, Put, UpdateError, Value, ValueRef,
@@ -90,7 +90,7 @@ impl Cache {
         // Keys may be chosen by others: without a secret they could be made to meet in one place.
         let seed = HashSeed::new(random_u64().unwrap_or_default());
         let budget = Budget::new(&geometry);
-        let cells = (0..geometry.shards).map(|idx| ShardCell::new(idx, &geometry, seed, &budget));
+        let cells = (0..geometry.shards).map(|idx| ShardState::new(idx, &geometry, seed, &budget));
         let unix_start = micros(ClockId::Realtime).saturating_sub(micros(ClockId::Monotonic));
         Ok(Self { shards: Shards::new(cells.collect()), seed, unix_start, budget })
     }

@@ -35,14 +35,14 @@ use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::Recovered;
 use ringhold_node::membership::controller::Identity;
 use ringhold_node::membership::handshake::{Secret, TooShort};
-use ringhold_node::membership::{Origin, Participant};
+use ringhold_node::membership::{MemberMachine, Origin};
 use ringhold_types::node::Weight;
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Instant;
 
-pub(crate) use crate::peer::replication_reader::{Basin, Flow, Inlet, Watched};
+pub(crate) use crate::peer::replication_reader::{Flow, ReadBuffer, ReplicationReader, Watched};
 pub(crate) use crate::peer::request_reader::RequestInlet;
-pub(crate) use crate::peer::writer::Outlet;
+pub(crate) use crate::peer::writer::PeerWriter;
 pub use bootstrap::join::Unreachable;
 pub(crate) use decisions::{amount, decision_json, number as level_number, words};
 pub use describe::{ClusterSnapshot, NodeSnapshot};
@@ -52,11 +52,11 @@ pub(crate) use events::{Piece, map_event};
 pub(crate) use leave::{hand_over, say_farewell};
 pub use notice::Notice;
 pub(crate) use shards::{MemberShards, Stepper};
-pub(crate) use status::{Board, Keepers};
+pub(crate) use status::{Keepers, MemberStatus};
 pub use status::{Membership, MembershipEnd, OtherVersion};
 
 use crate::clock::Clock;
-use crate::node::Doors;
+use crate::node::ListenAddresses;
 use crate::peer::connections::DIALLED_FROM;
 use crate::random::{random_u64, random_u128};
 use crate::settings::{BrokenLog, Duty, ListenAddress, Settings};
@@ -306,7 +306,11 @@ impl Entry {
     }
 
     /// Who this process is to the others.
-    fn identity(&self, settings: &Settings, doors: &Doors) -> Result<Identity, ClusterError> {
+    fn identity(
+        &self,
+        settings: &Settings,
+        doors: &ListenAddresses,
+    ) -> Result<Identity, ClusterError> {
         let random = || random_u64().map_err(ClusterError::System);
         let nonce = random_u128().map_err(ClusterError::System)?;
         // 0 is no voter.
@@ -377,7 +381,7 @@ impl Entry {
     pub(crate) fn enter(
         self,
         settings: &Settings,
-        doors: &Doors,
+        doors: &ListenAddresses,
         (shared, shards): (&Arc<Shared>, MemberShards),
     ) -> Result<Cluster, ClusterError> {
         let identity = self.identity(settings, doors)?;
@@ -397,7 +401,7 @@ impl Entry {
         let seeds = self.found.iter().flat_map(|found| &found.seeds);
         let seeds = seeds.map(|seed| Arc::from(seed.to_string())).collect();
         let now = Clock::start().now();
-        let participant = Participant::new(now, identity, &origin, (seeds, DIALLED_FROM));
+        let participant = MemberMachine::new(now, identity, &origin, (seeds, DIALLED_FROM));
         let is_ended = Arc::new(AtomicBool::new(false));
         let begin = Begin {
             shared: Arc::clone(shared),

@@ -16,10 +16,10 @@ use std::time::Duration;
 pub use builder::NodeBuilder;
 use mio::Poll;
 use ringhold_node::auth::{Passwords, PasswordsError};
-use ringhold_node::buffer_budget::Held;
+use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::client_registry::Clients;
 use ringhold_node::load::Load;
-use ringhold_node::shard::ShardCell;
+use ringhold_node::shard::ShardState;
 use ringhold_node::state::{Disabled, Newest, NodeState, Process, Tunables, http_fields};
 use ringhold_node::stats::Stats;
 use ringhold_store::budget::{Budget, ConfigError, EngineConfig, Geometry};
@@ -27,7 +27,9 @@ use ringhold_store::hash::HashSeed;
 
 use crate::client::Client;
 use crate::clock::{Clock, thread_cpu_nanos};
-use crate::cluster::{self, Board, Cluster, ClusterError, ClusterSnapshot, Entry, Membership};
+use crate::cluster::{
+    self, Cluster, ClusterError, ClusterSnapshot, Entry, MemberStatus, Membership,
+};
 use crate::http::{Control, Local};
 use crate::process;
 use crate::random::random_u64;
@@ -35,7 +37,7 @@ use crate::settings::{ListenAddress, MemoryBy, Settings, SettingsError};
 use crate::shards::Shards;
 use crate::shared::Shared;
 use crate::watchdog::Pulses;
-use crate::worker::event_loop::{Speaks, Worker};
+use crate::worker::event_loop::{ListenerProtocol, Worker};
 use crate::worker::listen::{Bound, ListenError, Listener, bind, bind_peer};
 use crate::worker::mailbox::{Mail, Mailbox};
 
@@ -48,7 +50,7 @@ const PARTING_STEP: Duration = Duration::from_millis(10);
 
 /// Where clients are served, with the ports that were really taken.
 #[derive(Debug, Default)]
-pub(crate) struct Doors {
+pub(crate) struct ListenAddresses {
     /// HTTP.
     pub(crate) http: Vec<ListenAddress>,
     /// RESP, the standalone view.
@@ -64,7 +66,7 @@ pub(crate) struct Doors {
 /// [`Node::start`], [`Node::hand_over`] and [`Node::stop`] block until they are done; in async code [`Node::builder`] and [`Node::leave`] are to be preferred.
 #[derive(Debug)]
 pub struct Node {
-    doors: Doors,
+    doors: ListenAddresses,
     mailboxes: Vec<Arc<Mailbox>>,
     workers: Vec<JoinHandle<()>>,
     control: Option<JoinHandle<()>>,
@@ -167,8 +169,11 @@ impl Node {
         shared.unix_listeners = [&http, &resp, &resp_cluster].map(|bound| unix_of(bound));
         let shared = Arc::new(shared);
         let shards = entry.shards(&shared);
-        let bound =
-            [(Speaks::Http, http), (Speaks::Resp, resp), (Speaks::RespCluster, resp_cluster)];
+        let bound = [
+            (ListenerProtocol::Http, http),
+            (ListenerProtocol::Resp, resp),
+            (ListenerProtocol::RespCluster, resp_cluster),
+        ];
         let mut node = Self::run(bound, (entry.peer, &shared)).map_err(StartError::System)?;
         match entry.enter(settings, &node.doors, (&shared, shards)) {
             Ok(cluster) => {
@@ -183,12 +188,12 @@ impl Node {
     }
 
     fn run(
-        bound: [(Speaks, Vec<Bound>); 3],
+        bound: [(ListenerProtocol, Vec<Bound>); 3],
         (peer, shared): (SocketAddr, &Arc<Shared>),
     ) -> io::Result<Self> {
         let (control, thread) = Control::start(Arc::clone(shared))?;
         let mut node = Self {
-            doors: Doors::default(),
+            doors: ListenAddresses::default(),
             mailboxes: Vec::new(),
             workers: Vec::new(),
             control: None,
@@ -198,14 +203,14 @@ impl Node {
             local: control.local(),
         };
         node.control = Some(thread);
-        let mut listeners: Vec<Vec<(Listener, Speaks)>> =
+        let mut listeners: Vec<Vec<(Listener, ListenerProtocol)>> =
             (0..shared.workers).map(|_| Vec::new()).collect();
         for (speaks, all) in bound {
             let addresses = all.iter().map(|bound| bound.address.clone()).collect();
             match speaks {
-                Speaks::Http => node.doors.http = addresses,
-                Speaks::Resp => node.doors.resp = addresses,
-                Speaks::RespCluster => node.doors.resp_cluster = addresses,
+                ListenerProtocol::Http => node.doors.http = addresses,
+                ListenerProtocol::Resp => node.doors.resp = addresses,
+                ListenerProtocol::RespCluster => node.doors.resp_cluster = addresses,
             }
             for bound in all {
                 for (idx, socket) in bound.sockets.into_iter().enumerate() {
@@ -370,7 +375,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.drain();
-        let Doors { http, resp, resp_cluster } = &self.doors;
+        let ListenAddresses { http, resp, resp_cluster } = &self.doors;
         for address in [http, resp, resp_cluster].into_iter().flatten() {
             if let ListenAddress::Unix(path) = address {
                 drop(std::fs::remove_file(path));
@@ -408,7 +413,7 @@ fn state(
         content_types: Arc::default(),
         tunables: Tunables::new(idle_ms, settings.connections_max),
         clients: Clients::default(),
-        held: Held::new(settings.in_flight_len_max),
+        held: BufferBudget::new(settings.in_flight_len_max),
         stats: Stats::new(settings.threads),
         load: Load::new(started.instant, thread_cpu_nanos),
         operations: Default::default(),
@@ -421,11 +426,11 @@ fn state(
 fn shared(settings: &Settings, node: NodeState) -> Shared {
     let (geometry, seed, budget) = (&node.geometry, node.hash_seed, &node.budget);
     let cells =
-        (0..geometry.shards).map(|idx| ShardCell::new(idx, geometry, seed, budget)).collect();
+        (0..geometry.shards).map(|idx| ShardState::new(idx, geometry, seed, budget)).collect();
     Shared {
         shards: Shards::new(cells),
         node,
-        board: Board::default(),
+        board: MemberStatus::default(),
         memory: (settings.memory_by == MemoryBy::Cluster).then_some(settings.memory),
         stall_timeout: STALL_TIMEOUT,
         drain_timeout: settings.drain_timeout,

@@ -1,4 +1,4 @@
-//! The locks: the node's [`ShardCell`]s, each behind a reader-writer lock.
+//! The locks: the node's [`ShardState`]s, each behind a reader-writer lock.
 //!
 //! Locks of several shards are taken in ascending order only; see `ringhold_node::shard::access`.
 
@@ -10,19 +10,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringhold_cluster::map::view::View;
 use ringhold_node::forward_frame::Length;
-use ringhold_node::shard::ShardCell;
-use ringhold_node::shard::access::Cells;
+use ringhold_node::shard::ShardState;
+use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 
 use crate::clock::Clock;
 use crate::locks::{RwLock, RwLockReadGuard, RwLockWriteGuard};
-use crate::peer::outbox::Post;
+use crate::peer::outbox::SharedOutbox;
 
 /// A lock on cache lines of its own, so that two shards never share one.
 #[repr(align(128))]
 #[derive(Debug)]
-struct Padded(RwLock<ShardCell>);
+struct Padded(RwLock<ShardState>);
 
 /// All shards of this node.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(crate) struct Shards {
     /// Whether there are any.
     is_routed: AtomicBool,
     /// What shards want told.
-    pub(crate) post: Post,
+    pub(crate) post: SharedOutbox,
 }
 
 impl Shards {
@@ -43,13 +43,13 @@ impl Shards {
     ///
     /// Unless their number is a power of two.
     #[must_use]
-    pub(crate) fn new(cells: Vec<ShardCell>) -> Self {
+    pub(crate) fn new(cells: Vec<ShardState>) -> Self {
         assert!(cells.len().is_power_of_two(), "a slot's shard is found with a mask");
         Self {
             cells: cells.into_iter().map(|cell| Padded(RwLock::new(cell))).collect(),
             routes: RwLock::new(None),
             is_routed: AtomicBool::new(false),
-            post: Post::default(),
+            post: SharedOutbox::default(),
         }
     }
 
@@ -93,9 +93,9 @@ impl Shards {
     }
 }
 
-impl Cells for Shards {
-    type Read<'a> = RwLockReadGuard<'a, ShardCell>;
-    type Write<'a> = RwLockWriteGuard<'a, ShardCell>;
+impl ShardLocks for Shards {
+    type Read<'a> = RwLockReadGuard<'a, ShardState>;
+    type Write<'a> = RwLockWriteGuard<'a, ShardState>;
     type Routes<'a> = RwLockReadGuard<'a, Option<Arc<View>>>;
 
     #[inline]
@@ -103,7 +103,7 @@ impl Cells for Shards {
         self.routes.read()
     }
 
-    fn settle(&self, cell: &mut ShardCell, now: Now) {
+    fn settle(&self, cell: &mut ShardState, now: Now) {
         cell.flush(now);
         if let Some(outbox) = cell.outbox() {
             self.post.take_from(outbox);

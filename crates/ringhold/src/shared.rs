@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringhold_node::state::NodeState;
 use ringhold_node::stats::Counter;
 
-use crate::cluster::Board;
+use crate::cluster::MemberStatus;
 use crate::settings::{Drain, IoUring};
 use crate::shards::Shards;
 use crate::watchdog::Pulses;
@@ -17,7 +17,7 @@ pub(crate) struct Shared {
     pub(crate) node: NodeState,
     pub(crate) shards: Shards,
     /// What is known of the cluster.
-    pub(crate) board: Board,
+    pub(crate) board: MemberStatus,
     /// What entries may take while the cluster has no setting for that, in bytes; `None`: that is not for the cluster to say.
     pub(crate) memory: Option<u64>,
     /// When a connection is given up in the middle of a request, or of an answer that is not read.

@@ -177,7 +177,7 @@ impl Geometry {
 
 /// For whom memory is taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purse {
+pub(crate) enum BudgetClass {
     /// For entries of primary slots and everything else: all but the reserve.
     Common,
     /// For entries applied to backup slots: up to the limit.
@@ -285,7 +285,7 @@ impl Budget {
         Ok(())
     }
 
-    pub(crate) fn take(&self, shard: usize, bytes: u64, purse: Purse) -> bool {
+    pub(crate) fn take(&self, shard: usize, bytes: u64, purse: BudgetClass) -> bool {
         let taken = self.raise(bytes, self.ceiling(purse));
         if taken && let Some(held) = self.held.get(shard) {
             held.fetch_add(bytes, Relaxed);
@@ -302,11 +302,11 @@ impl Budget {
     }
 
     /// What may be used in all for `purse`, in bytes.
-    pub(crate) fn ceiling(&self, purse: Purse) -> u64 {
+    pub(crate) fn ceiling(&self, purse: BudgetClass) -> u64 {
         let limit = self.limit();
         match purse {
-            Purse::Common if self.backups.load(Relaxed) > 0 => limit - limit / RESERVE_PART,
-            Purse::Common | Purse::Backup => limit,
+            BudgetClass::Common if self.backups.load(Relaxed) > 0 => limit - limit / RESERVE_PART,
+            BudgetClass::Common | BudgetClass::Backup => limit,
         }
     }
 
@@ -319,7 +319,7 @@ impl Budget {
 
     /// Whether `bytes` more could be taken for entries of primary slots just now.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        self.used().saturating_add(bytes) <= self.ceiling(Purse::Common)
+        self.used().saturating_add(bytes) <= self.ceiling(BudgetClass::Common)
     }
 
     /// Bytes of values that are being received or held only by readers: nobody can evict them, and they come back soon.
@@ -328,7 +328,7 @@ impl Budget {
     }
 
     /// Takes `bytes` for a value to be received, which no shard holds yet; [`Budget::begin_writing`] has counted them.
-    pub(crate) fn take_pages(&self, bytes: u64, purse: Purse) -> bool {
+    pub(crate) fn take_pages(&self, bytes: u64, purse: BudgetClass) -> bool {
         self.raise(bytes, self.ceiling(purse))
     }
 

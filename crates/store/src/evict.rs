@@ -12,13 +12,13 @@ use ringhold_types::prefetch::prefetch;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
-use crate::budget::Purse;
+use crate::budget::BudgetClass;
 use crate::entry::{Change, Log, Role};
 use crate::hash::KeyHash;
 use crate::item::{self, Item};
 use crate::namespace::{Common, RESERVE, SEG_CHARGE, SEGS_MAX, Space};
 use crate::segment::{Queue, Seg, State};
-use crate::table::{Location, Word};
+use crate::table::{Location, TableEntry};
 
 /// Bytes of word and ghost that count as an entry's own.
 pub(crate) const ENTRY_OVERHEAD: u64 = 12;
@@ -331,7 +331,7 @@ impl Space {
     #[expect(clippy::too_many_arguments, reason = "an inner step: its caller holds all of them")]
     fn verdict(
         &self,
-        word: Word,
+        word: TableEntry,
         queue: Queue,
         role: Role,
         now: UnixTime,
@@ -376,7 +376,7 @@ impl Space {
         common: &mut Common,
         now: UnixTime,
         (table_idx, at, idx): (usize, KeyHash, usize),
-        word: Word,
+        word: TableEntry,
         queue: Queue,
         (freq, credit): (u8, u8),
     ) -> bool {
@@ -400,7 +400,7 @@ impl Space {
             self.handles.relocate(handle, location);
         }
         // Room for a copy is made without touching a table, so the word is where it was.
-        self.tables[table_idx].set(idx, Word::new(at.fragment(), freq, location));
+        self.tables[table_idx].set(idx, TableEntry::new(at.fragment(), freq, location));
         self.segs[source.seg()].live -= u32::try_from(len).expect("items are short");
         common.work.items_moved += 1;
         common.work.bytes_moved += item::weight(len, None);
@@ -413,7 +413,7 @@ impl Space {
         common: &mut Common,
         log: &mut dyn Log,
         (table_idx, slot): (usize, Slot),
-        (idx, word): (usize, Word),
+        (idx, word): (usize, TableEntry),
         change: impl FnOnce(&[u8]) -> Change<'_>,
     ) {
         let entry = self.entry(word);
@@ -428,7 +428,7 @@ impl Space {
         if self.ghosts.wants_row(self.entries) {
             let charge = crate::ghost::Ghosts::BLOCK_CHARGE;
             let needs_block = self.ghosts.needs_block();
-            if !needs_block || common.budget.take(common.idx, charge, Purse::Common) {
+            if !needs_block || common.budget.take(common.idx, charge, BudgetClass::Common) {
                 self.ghosts.add_row();
                 self.held += if needs_block { charge } else { 0 };
             }
@@ -453,7 +453,7 @@ impl Space {
         if self.is_open_for(common, (queue, class), len) {
             return true;
         }
-        let purse = if queue == Queue::Backup { Purse::Backup } else { Purse::Common };
+        let purse = if queue == Queue::Backup { BudgetClass::Backup } else { BudgetClass::Common };
         // Like buffers, numbers are kept back for evacuations: the one that is emptied comes back last.
         let is_new = self.holes.len() <= if keep > 0 { RESERVE } else { 0 };
         if keep > 0 && !self.is_within_quota(common, common.seg_bytes()) && queue != Queue::Backup {

@@ -8,7 +8,7 @@ use crate::evict::{DEAD_PART, Mode};
 use crate::item::{self, Item};
 use crate::namespace::{Common, Space, Work};
 use crate::segment::{Queue, State};
-use crate::table::{Location, Word};
+use crate::table::{Location, TableEntry};
 
 /// A segment of which all expires within so many milliseconds is left until then: nothing of it has to be moved.
 const SWEEP_WAIT_MS: u64 = 1000;
@@ -252,7 +252,7 @@ impl Space {
                         self.kill(common, word.location());
                     }
                 }
-                words.next().map(Word::fragment)
+                words.next().map(TableEntry::fragment)
             };
             if let Some(from) = next {
                 detached.from = from;
@@ -266,7 +266,7 @@ impl Space {
     }
 
     /// Has the processor fetch the header of the item that `word` pointed to, if its segment is still there.
-    fn fetch_head(&self, word: Word) {
+    fn fetch_head(&self, word: TableEntry) {
         let location = word.location();
         self.bufs[location.seg()].get(location.offset()).into_iter().for_each(prefetch);
     }

@@ -3,12 +3,12 @@
 use ringhold_types::entry::Version;
 use ringhold_types::time::UnixTime;
 
-use crate::budget::Purse;
+use crate::budget::BudgetClass;
 use crate::hash::KeyHash;
 use crate::item::{Draft, Payload};
 use crate::namespace::{Common, RESERVE, Space};
 use crate::segment::Queue;
-use crate::table::{Table, Word};
+use crate::table::{Table, TableEntry};
 
 impl Space {
     /// Makes sure that one more word of `at` fits its table; false when memory is missing.
@@ -53,7 +53,7 @@ impl Space {
             && common.may_take(8 * u64::try_from(len).unwrap_or(u64::MAX))
             && let Some(plan) = table.plan_shrinking(fragment)
             && common.may_move(plan.words())
-            && common.take(plan.charge(), Purse::Common)
+            && common.take(plan.charge(), BudgetClass::Common)
         {
             self.rebuild(common, table_idx, plan);
         }
@@ -99,7 +99,7 @@ impl Space {
         (queue, class): (Queue, u8),
         draft: &Draft<'_>,
         version: Version,
-        old: Option<(usize, Word)>,
+        old: Option<(usize, TableEntry)>,
     ) {
         let len = draft.len();
         let id = self.open[queue.idx()][usize::from(class)] as usize;
@@ -119,12 +119,12 @@ impl Space {
             let before = u64::try_from(before).unwrap_or(u64::MAX);
             self.expiring.change(deadline_before, deadline);
             let table = &mut self.tables[table_idx];
-            table.set(idx, Word::new(at.fragment(), word.hit().freq(), location));
+            table.set(idx, TableEntry::new(at.fragment(), word.hit().freq(), location));
             table.item_bytes = table.item_bytes + bytes - before;
             self.kill(common, word.location());
         } else {
             let table = &mut self.tables[table_idx];
-            assert!(table.insert(Word::new(at.fragment(), 0, location)), "room was made");
+            assert!(table.insert(TableEntry::new(at.fragment(), 0, location)), "room was made");
             table.item_bytes += bytes;
             self.entries += 1;
             self.expiring.change(None, deadline);

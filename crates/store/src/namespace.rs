@@ -13,7 +13,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::prefetch::Hint;
 use ringhold_types::slot::Slot;
 
-use crate::budget::{Budget, Geometry, Purse};
+use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::entry::{EntryRef, Role};
 use crate::ghost::Ghosts;
 use crate::handles::{Handles, Held};
@@ -21,7 +21,7 @@ use crate::hash::{HashSeed, KeyHash};
 use crate::item::Item;
 use crate::segment::{CLASSES, Queue, Seg, State};
 use crate::shard::{EVACUATIONS_MAX, Stats};
-use crate::table::{Location, Table, Word};
+use crate::table::{Location, Table, TableEntry};
 use crate::ttl_stats::Expiring;
 
 /// Buffers that only an evacuation may take: one for each queue it can write to.
@@ -93,10 +93,10 @@ impl Common {
     }
 
     /// What the entries of `slot` are paid from.
-    pub(crate) fn purse(&self, slot: Slot) -> Purse {
+    pub(crate) fn purse(&self, slot: Slot) -> BudgetClass {
         match self.role(slot) {
-            Role::Primary => Purse::Common,
-            Role::Backup => Purse::Backup,
+            Role::Primary => BudgetClass::Common,
+            Role::Backup => BudgetClass::Backup,
         }
     }
 
@@ -151,12 +151,12 @@ impl Common {
     }
 
     /// Takes `bytes` from the budget, at the cost of empty buffers if need be.
-    pub(crate) fn take(&mut self, bytes: u64, purse: Purse) -> bool {
+    pub(crate) fn take(&mut self, bytes: u64, purse: BudgetClass) -> bool {
         self.take_by(|common| common.budget.take(common.idx, bytes, purse))
     }
 
     /// The same for the pages of a value to be received.
-    pub(crate) fn take_pages(&mut self, bytes: u64, purse: Purse) -> bool {
+    pub(crate) fn take_pages(&mut self, bytes: u64, purse: BudgetClass) -> bool {
         self.take_by(|common| common.budget.take_pages(bytes, purse))
     }
 
@@ -174,7 +174,7 @@ impl Common {
     }
 
     /// An empty buffer, from the pool but for `keep`, or newly charged and allocated.
-    pub(crate) fn buffer(&mut self, keep: usize, purse: Purse) -> Option<Box<[u8]>> {
+    pub(crate) fn buffer(&mut self, keep: usize, purse: BudgetClass) -> Option<Box<[u8]>> {
         if self.pool.len() > keep {
             return self.pool.pop();
         }
@@ -296,7 +296,7 @@ impl Space {
 
     /// The entry that `word` points to.
     #[inline]
-    pub(crate) fn entry(&self, word: Word) -> EntryRef<'_> {
+    pub(crate) fn entry(&self, word: TableEntry) -> EntryRef<'_> {
         let item = self.item(word.location());
         let held = if item.is_large() { self.handles.get(item.handle()) } else { None };
         EntryRef { item, held, freq: word.freq(), fragment: word.fragment() }
@@ -304,13 +304,18 @@ impl Space {
 
     /// The place and word of `key` in the table `table_idx`.
     #[inline]
-    pub(crate) fn find(&self, table_idx: usize, at: KeyHash, key: &[u8]) -> Option<(usize, Word)> {
+    pub(crate) fn find(
+        &self,
+        table_idx: usize,
+        at: KeyHash,
+        key: &[u8],
+    ) -> Option<(usize, TableEntry)> {
         self.tables[table_idx].find(at.fragment(), |word| self.has_key(word, key))
     }
 
     /// Whether the entry that `word` points to has this key.
     #[inline]
-    pub(crate) fn has_key(&self, word: Word, key: &[u8]) -> bool {
+    pub(crate) fn has_key(&self, word: TableEntry, key: &[u8]) -> bool {
         let item = self.item(word.location());
         if item.is_large() {
             return self.handles.get(item.handle()).is_some_and(|held| &*held.key == key);

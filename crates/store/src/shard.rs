@@ -18,7 +18,7 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
-use crate::budget::{Budget, Geometry, Purse};
+use crate::budget::{Budget, BudgetClass, Geometry};
 use crate::entry::{EntryRef, Log, Lookup, Role, UpdateError};
 use crate::evict::Mode;
 use crate::expiry::TickWork;
@@ -113,7 +113,7 @@ impl Shard {
             is_coarse: geometry.limit / shards < COARSE_SEGMENTS * seg_bytes,
         };
         for _ in 0..RESERVE {
-            let buf = common.buffer(usize::MAX, Purse::Common);
+            let buf = common.buffer(usize::MAX, BudgetClass::Common);
             common.pool.push(buf.expect("the reserve of a new shard fits the budget"));
         }
         Self { common, spaces: Vec::new(), unevicted: Vec::new(), first_space: 0, prng }
@@ -262,7 +262,7 @@ impl Shard {
 
     /// Whether more is used than entries of primary slots may use: the limit was lowered.
     fn is_over_limit(&self) -> bool {
-        self.common.budget.used() > self.common.budget.ceiling(Purse::Common)
+        self.common.budget.used() > self.common.budget.ceiling(BudgetClass::Common)
     }
 
     /// Whether a space has more than its quota and can give it up.
@@ -341,7 +341,7 @@ impl Shard {
         }
         self.check_spaces(ns)?;
         let idx = self.with_room(now, log, (0, FORCED), |shard| {
-            shard.space_idx(ns, Purse::Common).ok_or((None, Want::Engine))
+            shard.space_idx(ns, BudgetClass::Common).ok_or((None, Want::Engine))
         })?;
         self.spaces[idx].quota = quota;
         self.spaces[idx].evicts = evicts;
@@ -469,7 +469,7 @@ impl Shard {
     }
 
     /// The index of the space of `ns`, made if there is none; `None` when memory is missing.
-    fn space_idx(&mut self, ns: NamespaceId, purse: Purse) -> Option<usize> {
+    fn space_idx(&mut self, ns: NamespaceId, purse: BudgetClass) -> Option<usize> {
         if let Some(at) = self.spaces.iter().position(|space| space.ns == ns) {
             return Some(at);
         }

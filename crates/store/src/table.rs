@@ -30,11 +30,11 @@ pub(crate) const FREQ_MAX: u8 = 3;
 
 /// Where an item is, and how it is found: one entry of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Word(pub(crate) u64);
+pub(crate) struct TableEntry(pub(crate) u64);
 
-const _: () = assert!(size_of::<Word>() == 8, "a word of every entry");
+const _: () = assert!(size_of::<TableEntry>() == 8, "a word of every entry");
 
-impl Word {
+impl TableEntry {
     #[inline]
     pub(crate) fn new(fragment: u32, freq: u8, location: Location) -> Self {
         Self(
@@ -252,14 +252,14 @@ impl Table {
     pub(crate) fn find(
         &self,
         fragment: u32,
-        matches: impl FnMut(Word) -> bool,
-    ) -> Option<(usize, Word)> {
+        matches: impl FnMut(TableEntry) -> bool,
+    ) -> Option<(usize, TableEntry)> {
         self.run(fragment).find(fragment, matches)
     }
 
     /// The word at `idx`, if there is one of this fragment.
     #[inline]
-    pub(crate) fn word(&self, idx: usize, fragment: u32) -> Option<Word> {
+    pub(crate) fn word(&self, idx: usize, fragment: u32) -> Option<TableEntry> {
         match &self.parts {
             Parts::One(part) => part.word(idx),
             Parts::Many(split) => split.parts.get(idx >> PLACE_BITS)?.word(idx & PLACE_MASK),
@@ -281,7 +281,7 @@ impl Table {
 
     /// Replaces the word at `idx` by one of the same fragment.
     #[inline]
-    pub(crate) fn set(&mut self, idx: usize, word: Word) {
+    pub(crate) fn set(&mut self, idx: usize, word: TableEntry) {
         let (part, place) = self.at(idx);
         part.set(place, word);
     }
@@ -297,7 +297,7 @@ impl Table {
     }
 
     /// Inserts `word`, behind those of equal fragment. False when there is no room.
-    pub(crate) fn insert(&mut self, word: Word) -> bool {
+    pub(crate) fn insert(&mut self, word: TableEntry) -> bool {
         let is_in = self.part_mut(word.fragment()).insert(word);
         if let Parts::Many(split) = &mut self.parts {
             split.len += usize::from(is_in);
@@ -338,7 +338,7 @@ impl Table {
     fn plan_split(&self, fragment: u32) -> Plan {
         let (_, part) = self.part(fragment);
         let depth = part.depth() + 1;
-        let words: Vec<Word> = part.iter(0).collect();
+        let words: Vec<TableEntry> = part.iter(0).collect();
         let bit = 1 << (FRAGMENT_BITS - depth);
         let (low, high) = words.split_at(words.partition_point(|word| word.fragment() & bit == 0));
         let plans = (Part::plan_of(low, depth), Part::plan_of(high, depth));
@@ -363,7 +363,7 @@ impl Table {
         if let Parts::Many(split) = &self.parts
             && split.len < MERGE_LEN
         {
-            let words: Vec<Word> = self.iter(0).collect();
+            let words: Vec<TableEntry> = self.iter(0).collect();
             let plan = Part::plan_of(&words, 0);
             return Some(Plan { fragment, charge: plan.charge(), shape: Shape::Merge(plan) });
         }
@@ -382,7 +382,7 @@ impl Table {
             }
             Shape::Split(plans) => self.split(plan.fragment, plans),
             Shape::Merge(shape) => {
-                let words: Vec<Word> = self.iter(0).collect();
+                let words: Vec<TableEntry> = self.iter(0).collect();
                 self.parts = Parts::One(Part::build(words.iter().copied(), 0, shape));
                 words.len()
             }
@@ -403,7 +403,7 @@ impl Table {
         let number = split.number(fragment);
         let part = mem::replace(&mut split.parts[number], Part::empty(0));
         let depth = part.depth() + 1;
-        let words: Vec<Word> = part.iter(0).collect();
+        let words: Vec<TableEntry> = part.iter(0).collect();
         let bit = 1 << (FRAGMENT_BITS - depth);
         let (low, high) = words.split_at(words.partition_point(|word| word.fragment() & bit == 0));
         let (low, high) = (
@@ -415,7 +415,7 @@ impl Table {
     }
 
     /// The words from fragment `from` on, in order.
-    pub(crate) fn iter(&self, from: u32) -> impl Iterator<Item = Word> {
+    pub(crate) fn iter(&self, from: u32) -> impl Iterator<Item = TableEntry> {
         let (one, many) = match &self.parts {
             Parts::One(part) => (Some(part.iter(from)), None),
             Parts::Many(split) => (None, Some(split)),

@@ -736,7 +736,7 @@ fn a_table_asks_for_no_more_than_its_plan_takes_before_it_is_made() {
             let plan = table.plan_growth(fragment << 15);
             table.rebuild(plan);
         }
-        assert!(table.insert(crate::table::Word::new(fragment << 15, 0, location)));
+        assert!(table.insert(crate::table::TableEntry::new(fragment << 15, 0, location)));
     }
     let mut plans = 0;
     for fragment in 0..1000 {

@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use ringhold_blackbox::client::{Answer, Connection, Doors, Protocol, Request};
+use ringhold_blackbox::client::{Answer, Connection, ListenAddresses, Protocol, Request};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -52,13 +52,13 @@ struct Plain {
     name: &'static str,
     connection: Connection,
     protocol: Protocol,
-    other: Doors,
+    other: ListenAddresses,
     is_sent_away: bool,
 }
 
 impl Plain {
     fn connect(name: &'static str, protocol: Protocol, nodes: [&Server; 2]) -> Self {
-        let [first, other] = nodes.map(|node| Doors {
+        let [first, other] = nodes.map(|node| ListenAddresses {
             http: node.http.parse().unwrap(),
             resp: node.resp.parse().unwrap(),
         });

@@ -5,7 +5,7 @@
 //! slot or by two, while each step helps.
 //!
 //! Many clients ask one node for everything, which sends on what others have. Such a node gains little when a slot leaves it, or nothing: it sends on the
-//! requests for that one as well. What it costs a node to have a slot is less by that (`Scales::cost`).
+//! requests for that one as well. What it costs a node to have a slot is less by that (`LoadModel::cost`).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -58,7 +58,7 @@ fn memory_high(balancing: &Balancing) -> Level {
 
 /// A node that takes data.
 #[derive(Clone, Debug)]
-struct Bearer {
+struct NodeLoad {
     member: Member,
     zone: Arc<str>,
     /// Its part of the load is to be in proportion to this.
@@ -88,8 +88,8 @@ struct Item {
 
 /// The nodes and slots of a cluster with what they cost.
 #[derive(Clone, Debug)]
-pub struct Scales {
-    bearers: Vec<Bearer>,
+pub struct LoadModel {
+    bearers: Vec<NodeLoad>,
     items: Vec<Item>,
     weights: u64,
     loads: u64,
@@ -126,7 +126,7 @@ struct Step {
     next: Option<(usize, usize)>,
 }
 
-impl Scales {
+impl LoadModel {
     /// Those of the nodes that take data; `stay`: slots that may not be moved.
     ///
     /// # Errors
@@ -152,11 +152,11 @@ impl Scales {
             report.slots.iter().map(|told| told.cost.operations).fold(0, u64::saturating_add)
         };
         let asked = all.iter().map(|report| operations(report)).fold(0, u64::saturating_add).max(1);
-        let bearers: Vec<Bearer> = takers
+        let bearers: Vec<NodeLoad> = takers
             .iter()
             .zip(&all)
             .zip(weights)
-            .map(|(((id, record), report), weight)| Bearer {
+            .map(|(((id, record), report), weight)| NodeLoad {
                 member: record.member(*id),
                 zone: Arc::clone(&record.announced.zone),
                 weight,
@@ -359,7 +359,7 @@ impl Scales {
 
     /// The part of its memory that a node uses.
     fn fullness(&self, idx: usize) -> Level {
-        let Bearer { used, limit, .. } = self.bearers[idx];
+        let NodeLoad { used, limit, .. } = self.bearers[idx];
         let level = u128::from(used) * u128::from(FAIR) / u128::from(limit);
         Level::try_from(level).unwrap_or(Level::MAX)
     }
@@ -529,7 +529,7 @@ impl Scales {
         let mut others = owners.iter().filter(|&&owner| owner != owners[at]);
         let has_zone = zone_of(owners[at]) == zone_of(to)
             || others.all(|&owner| zone_of(owner) != zone_of(to));
-        let Bearer { used, limit, .. } = self.bearers[to];
+        let NodeLoad { used, limit, .. } = self.bearers[to];
         let has_room = used.saturating_add(*len) <= limit / 1000 * u64::from(MEMORY_HIGH);
         !owners.contains(&to) && has_zone && has_room
     }

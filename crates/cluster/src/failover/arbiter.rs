@@ -22,17 +22,17 @@ use std::collections::BTreeMap;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
-use crate::failover::{Unheard, neighbors};
+use crate::failover::{Suspicions, neighbors};
 use crate::map::Map;
 use crate::map::command::Command;
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
-use crate::timing::PERIOD;
+use crate::timing::HEARTBEAT_PERIOD;
 
 /// How long an accusation of a member that is heard is held.
 pub const HOLD: Duration = Duration::from_millis(250);
 /// A member is heard while its last metadata heartbeat is not older than this.
-pub const FRESH: Duration = PERIOD.saturating_mul(5);
+pub const FRESH: Duration = HEARTBEAT_PERIOD.saturating_mul(5);
 
 /// What the leader knows of its cluster's members, and the accusations that it holds.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub struct Arbiter {
 #[derive(Clone, Debug)]
 struct Told {
     at: Instant,
-    unheard: Unheard,
+    unheard: Suspicions,
 }
 
 #[derive(Clone, Debug)]
@@ -118,7 +118,7 @@ impl Arbiter {
     pub fn hear(
         &mut self,
         now: Instant,
-        (member, unheard): (Member, Unheard),
+        (member, unheard): (Member, Suspicions),
         map: &Map,
         granted: &mut Vec<Command>,
     ) {

@@ -14,7 +14,7 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::map::view::Leases;
 use crate::testing::mutants::{Rule, without};
-use crate::timing::{DRIFT_THOUSANDTHS, PERIOD};
+use crate::timing::{DRIFT_THOUSANDTHS, HEARTBEAT_PERIOD};
 
 /// How long a read lease is, for its holder.
 pub const LEASE: Duration = Duration::from_millis(250);
@@ -126,10 +126,10 @@ impl Heartbeats {
     pub fn tick(&mut self, now: Instant, (idx, is_short): (MapIdx, bool)) -> Option<Beat> {
         if now.since(self.ticked_at) > LATE {
             // What waits in the sockets was not heard yet.
-            self.grace_until = self.grace_until.max(now.after(2 * PERIOD));
+            self.grace_until = self.grace_until.max(now.after(2 * HEARTBEAT_PERIOD));
         }
         self.ticked_at = now;
-        if self.sent_at.is_some_and(|sent_at| now.since(sent_at) < PERIOD) {
+        if self.sent_at.is_some_and(|sent_at| now.since(sent_at) < HEARTBEAT_PERIOD) {
             return None;
         }
         self.sent_at = Some(now);
@@ -222,7 +222,8 @@ impl Heartbeats {
     fn is_missed(&self, now: Instant, peer: &Peer) -> bool {
         let is_silent = now > self.grace_until
             && (now.since(peer.heard_at) > DETECT
-                || now.since(peer.answered_at) > DETECT + 2 * PERIOD && !without(Rule::RoundTrip));
+                || now.since(peer.answered_at) > DETECT + 2 * HEARTBEAT_PERIOD
+                    && !without(Rule::RoundTrip));
         peer.is_refused || is_silent
     }
 

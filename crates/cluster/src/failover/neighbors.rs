@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use ringhold_types::id::Member;
 
-use crate::map::{Config, Map};
+use crate::map::{Map, SlotConfig};
 
 /// Neighbours on each side. Nodes of one zone share no slot; up to nine members all are witnesses of one another none the less.
 const NEIGHBOURS: usize = 4;
@@ -40,6 +40,6 @@ pub fn peers(map: &Map, member: Member) -> BTreeSet<Member> {
 }
 
 /// Those that hold a slot or are being filled.
-fn holders(config: &Config) -> impl Iterator<Item = Member> {
+fn holders(config: &SlotConfig) -> impl Iterator<Item = Member> {
     config.isr.iter().copied().chain(config.filling.iter().map(|filling| filling.member))
 }

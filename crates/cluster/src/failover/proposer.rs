@@ -12,11 +12,11 @@ use crate::map::command::{Batch, Command};
 use crate::map::{ISR_MAX, Map};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
-use crate::timing::PERIOD;
+use crate::timing::HEARTBEAT_PERIOD;
 
 /// A member accuses on suspicion only while its last answer of the metadata leader is to a message that it sent within
 /// this.
-pub const RIGHT: Duration = PERIOD.saturating_mul(3);
+pub const RIGHT: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
 /// A proposal whose effect is not seen is repeated after this and the time that the last one took.
 pub const REPEAT: Duration = Duration::from_millis(20);
 /// A backup waits so long for each that is before it in the in-sync set.
@@ -24,7 +24,7 @@ pub const RANK: Duration = Duration::from_millis(60);
 
 /// The accusations of one member.
 #[derive(Debug, Default)]
-pub struct Accuser {
+pub struct FailoverProposer {
     /// Those that are suspected or gone.
     suspects: BTreeMap<Member, Suspect>,
     /// The members that hold a slot with this one and are not alive in the map of this index.
@@ -39,7 +39,7 @@ struct Suspect {
     made: Option<(MapIdx, u128, Vec<Command>)>,
 }
 
-impl Accuser {
+impl FailoverProposer {
     /// The commands that `me` proposes now against `suspects`, each with its accused. Until `right_until` it may accuse
     /// on suspicion; members that the map shows dead are accused without that.
     pub fn accuse(

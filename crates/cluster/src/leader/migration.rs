@@ -15,10 +15,10 @@ use ringhold_types::id::Member;
 use ringhold_types::limits::REPLICAS_MAX;
 use ringhold_types::slot::Slot;
 
-use super::{Groups, LeadOut, Wish};
+use super::{Groups, LeadOut, MigrationOrder};
 use crate::map::command::{Batch, Command};
 use crate::map::node::NodeRecord;
-use crate::map::{Config, FILLING_MAX, Map};
+use crate::map::{FILLING_MAX, Map, SlotConfig};
 use crate::replication::Want;
 
 /// The present plan.
@@ -38,7 +38,7 @@ pub(super) struct Owning {
     groups: Groups<Step>,
     /// The same as it is said; again until the map has changed.
     commands: Vec<Command>,
-    wishes: Vec<Wish>,
+    wishes: Vec<MigrationOrder>,
 }
 
 impl Default for Owning {
@@ -156,8 +156,9 @@ impl Owning {
         self.groups.retain(|_, slots| !slots.is_empty());
         self.commands.clear();
         self.wishes.clear();
-        let is_being_filled =
-            |member: Member| map.configs().any(|(config, _)| config.stint_of(member).is_some());
+        let is_being_filled = |member: Member| {
+            map.configs().any(|(config, _)| config.transfer_id_of(member).is_some())
+        };
         for (step, slots) in &self.groups {
             // Requests for a slot wait while it is handed over. To one who is being filled that takes long: it has the data
             // of other slots to take in meanwhile. Who leaves does not wait for that.
@@ -175,7 +176,7 @@ impl Owning {
                     self.commands.push(Command::SetFilling { batch, members, term });
                 }
                 Step::Wish(primary, want) => {
-                    self.wishes.push(Wish { primary: *primary, want: *want, batch });
+                    self.wishes.push(MigrationOrder { primary: *primary, want: *want, batch });
                 }
             }
         }
@@ -196,7 +197,7 @@ pub(super) enum Step {
     Wish(Member, Want),
 }
 
-pub(super) fn step(map: &Map, config: &Config, wanted: &[Member]) -> Option<Step> {
+pub(super) fn step(map: &Map, config: &SlotConfig, wanted: &[Member]) -> Option<Step> {
     let &first = wanted.first()?;
     if config.isr.iter().all(|&member| !map.is_alive(member)) {
         return Some(Step::Reset(first));
@@ -204,7 +205,7 @@ pub(super) fn step(map: &Map, config: &Config, wanted: &[Member]) -> Option<Step
     let missing = wanted.iter().copied().filter(|member| !config.isr.contains(member));
     let mut filling: ArrayVec<Member, FILLING_MAX> = missing.take(FILLING_MAX).collect();
     let is_set = filling.len() == config.filling.len()
-        && filling.iter().all(|&member| config.stint_of(member).is_some());
+        && filling.iter().all(|&member| config.transfer_id_of(member).is_some());
     if !is_set {
         filling.sort_unstable();
         return Some(Step::Fill(filling));

@@ -10,17 +10,17 @@ use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant};
 
 use super::target::{Goal, Progress};
-use super::{Lead, LeadOut, Wish};
-use crate::failover::Unheard;
+use super::{Lead, LeadOut, MigrationOrder};
+use crate::failover::Suspicions;
 use crate::failover::arbiter::HOLD;
 use crate::failover::detector::DETECT;
-use crate::failover::proposer::{Accuser, RIGHT};
+use crate::failover::proposer::{FailoverProposer, RIGHT};
 use crate::map::command::{Batch, Command};
 use crate::map::node::{Announcement, NodeName, NodeState};
 use crate::map::slot_set::SlotSet;
 use crate::map::{ClusterId, FOUNDER, Founding, Map, Settings};
 use crate::replication::Want;
-use crate::timing::{META_DEAD, PERIOD};
+use crate::timing::{HEARTBEAT_PERIOD, META_DEAD};
 
 const TERM: u64 = 3;
 const TICK: Duration = Duration::from_millis(10);
@@ -78,7 +78,7 @@ impl Led {
             self.now = self.now.after(TICK);
             for &(node, suspects) in told {
                 let suspects = suspects.iter().copied().map(member).collect();
-                let unheard = Unheard { suspects, around: Vec::new() };
+                let unheard = Suspicions { suspects, around: Vec::new() };
                 self.lead.hear(self.now, (member(node), unheard), &self.map, &mut out);
             }
             self.lead.tick(self.now, &self.map, BTreeSet::new, &mut out);
@@ -134,8 +134,8 @@ impl Led {
         });
         for (slot, by, filling) in filled.collect::<Vec<_>>() {
             let batch = Batch { slots: SlotSet::from_iter([slot]), as_of: self.map.idx };
-            let (who, stint) = (filling.member, filling.stint);
-            let command = Command::AddReplica { batch, by, who, stint };
+            let (who, stint) = (filling.member, filling.transfer_id);
+            let command = Command::AddReplica { batch, by, who, transfer_id: stint };
             self.map.apply(MapIdx(self.map.idx.0 + 1), TERM, &[command]);
         }
     }
@@ -263,13 +263,15 @@ fn who_waits_for_slots_is_told_of_the_last_one_and_not_before() {
     let mut progress = Progress::of(led.now, &led.map);
     let total = progress.left(led.now, &led.map, true);
     assert!(total > 0, "two nodes have nothing yet");
-    led.pass(PERIOD, &all).commands.into_iter().for_each(|command| led.apply(command));
+    led.pass(HEARTBEAT_PERIOD, &all).commands.into_iter().for_each(|command| led.apply(command));
     led.fill(|_| true);
     // Every slot has its copies, and thousands their old primary.
     for _ in 0..40 {
-        let out = led.pass(PERIOD, &all);
+        let out = led.pass(HEARTBEAT_PERIOD, &all);
         let wish = out.wishes.into_iter().find(|it| matches!(it.want, Want::HandOver { .. }));
-        let Some(Wish { primary: by, want: Want::HandOver { to }, batch }) = wish else { break };
+        let Some(MigrationOrder { primary: by, want: Want::HandOver { to }, batch }) = wish else {
+            break;
+        };
         assert!(progress.left(led.now, &led.map, true) > 0, "some are still to be handed over");
         led.apply(Command::HandOver { batch, by, to });
     }
@@ -306,7 +308,7 @@ fn who_follows_the_changes_of_a_move_counts_as_who_looks_at_all_slots() {
             if round == dies_in {
                 led.apply(Command::DeclareDead { member: member(4), term: Some(TERM) });
             } else {
-                let out = led.pass(PERIOD, &all);
+                let out = led.pass(HEARTBEAT_PERIOD, &all);
                 led.obey(out);
             }
             let left = progress.left(led.now, &led.map, true);
@@ -428,7 +430,7 @@ fn verdict(against_accused: &[u32], against_accuser: &[u32], around_accuser: &[u
         led.now = led.now.after(TICK);
         let mut out = LeadOut::default();
         for &told in &all {
-            let mut unheard = Unheard::default();
+            let mut unheard = Suspicions::default();
             if against_accused.iter().any(|&node| member(node) == told) {
                 unheard.suspects.push(accused);
             }
@@ -543,7 +545,7 @@ fn a_deaf_node_does_not_take_all_slots_and_die_with_them() {
     let (well, deaf) = (FOUNDER, member(2));
     led.settle(&[well, deaf]);
     let began = led.now;
-    let mut accusers = [(well, Accuser::default()), (deaf, Accuser::default())];
+    let mut accusers = [(well, FailoverProposer::default()), (deaf, FailoverProposer::default())];
     for _ in 0..200 {
         led.now = led.now.after(TICK);
         let (now, silence) = (led.now, led.now.since(began));
@@ -552,7 +554,7 @@ fn a_deaf_node_does_not_take_all_slots_and_die_with_them() {
             // Who is heard, and does not answer, is suspected later.
             let (other, patience, right_until) = match *me == deaf {
                 true => (well, DETECT, began.after(RIGHT)),
-                false => (deaf, DETECT + 2 * PERIOD, Instant(u64::MAX)),
+                false => (deaf, DETECT + 2 * HEARTBEAT_PERIOD, Instant(u64::MAX)),
             };
             let suspects: Vec<Member> =
                 [other].into_iter().filter(|_| silence > patience).collect();
@@ -561,7 +563,7 @@ fn a_deaf_node_does_not_take_all_slots_and_die_with_them() {
             {
                 led.lead.accuse(now, (*me, accused), command, (&led.map, &mut out));
             }
-            let unheard = Unheard { suspects, around: Vec::new() };
+            let unheard = Suspicions { suspects, around: Vec::new() };
             led.lead.hear(now, (*me, unheard), &led.map, &mut out);
         }
         led.lead.tick(now, &led.map, BTreeSet::new, &mut out);

@@ -7,7 +7,7 @@ use ringhold_types::slot::Slot;
 
 use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::slot_set::SlotSet;
-use crate::timing::LOAN_MAX;
+use crate::timing::HOT_KEY_LEASE_MAX;
 
 /// So many decisions are kept; the oldest goes first.
 pub const DECISIONS_MAX: usize = 64;
@@ -106,7 +106,7 @@ impl Tuning {
             && self.cooldown_s <= 900
             && self.copies_max <= 1024
             && self.rate > 0
-            && (1..=LOAN_MAX.as_millis()).contains(&self.loan_ms.into())
+            && (1..=HOT_KEY_LEASE_MAX.as_millis()).contains(&self.loan_ms.into())
             && cpu | bytes | operations > 0
     }
 }

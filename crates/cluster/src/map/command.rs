@@ -20,8 +20,8 @@ use crate::map::balancing::{Balancing, Decision, Outcome, Override, Tuning};
 use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
 use crate::map::slot_set::SlotSet;
 use crate::map::{
-    AckMode, Config, FILLING_MAX, Filling, ISR_MAX, Map, NAMESPACE_NAME_LEN_MAX, NamespaceRecord,
-    Settings,
+    AckMode, FILLING_MAX, ISR_MAX, Map, NAMESPACE_NAME_LEN_MAX, NamespaceRecord, Settings,
+    SlotConfig, TransferTarget,
 };
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
@@ -83,7 +83,7 @@ pub enum Command {
         /// The member.
         who: Member,
         /// The stint it was filled in.
-        stint: MapIdx,
+        transfer_id: MapIdx,
     },
     /// A primary that has stopped serving names its successor.
     HandOver {
@@ -195,7 +195,7 @@ encoded_enum!(Command, "command" {
     2 => DeclareDead { member, term },
     3 => RemoveReplica { batch, by, victim, is_planned },
     4 => TakeOver { batch, by },
-    5 => AddReplica { batch, by, who, stint },
+    5 => AddReplica { batch, by, who, transfer_id },
     6 => HandOver { batch, by, to },
     7 => SetFilling { batch, members, term },
     8 => Reset { batch, to, term },
@@ -303,11 +303,11 @@ impl Map {
                     });
                 }
             }
-            Command::AddReplica { batch, by, who, stint } => {
+            Command::AddReplica { batch, by, who, transfer_id } => {
                 if self.may_ask(*by) && self.is_alive(*who) {
                     self.each(batch, |config, _| {
                         let is_due = config.primary == Some(*by)
-                            && config.stint_of(*who) == Some(*stint)
+                            && config.transfer_id_of(*who) == Some(*transfer_id)
                             && config.isr.len() < ISR_MAX;
                         if is_due {
                             config.filling.retain(|filling| filling.member != *who);
@@ -448,7 +448,7 @@ impl Map {
     }
 
     /// Does `change` to each slot of the batch that is as it was when the batch was decided; it says whether it did.
-    fn each(&mut self, batch: &Batch, change: impl FnMut(&mut Config, MapIdx) -> bool) {
+    fn each(&mut self, batch: &Batch, change: impl FnMut(&mut SlotConfig, MapIdx) -> bool) {
         self.change_slots((&batch.slots, batch.as_of), change);
     }
 
@@ -537,20 +537,20 @@ fn database(name: &str) -> Option<NamespaceId> {
 }
 
 /// Takes a member out of the in-sync set; whether it was there.
-fn leave(config: &mut Config, member: Member) -> bool {
+fn leave(config: &mut SlotConfig, member: Member) -> bool {
     let before = config.isr.len();
     config.isr.retain(|other| *other != member);
     config.isr.len() < before
 }
 
-fn promote(config: &mut Config, member: Member, is_clean: bool) {
+fn promote(config: &mut SlotConfig, member: Member, is_clean: bool) {
     config.primary = Some(member);
     config.epoch = config.epoch.next();
     config.is_clean = is_clean;
 }
 
 /// Whom a slot is filled into, from `idx` on; who was being filled before keeps its stint.
-fn fill(config: &mut Config, members: &[Member], idx: MapIdx) -> bool {
+fn fill(config: &mut SlotConfig, members: &[Member], idx: MapIdx) -> bool {
     let before = config.filling.clone();
     if members.iter().any(|member| config.isr.contains(member)) {
         return false;
@@ -558,7 +558,7 @@ fn fill(config: &mut Config, members: &[Member], idx: MapIdx) -> bool {
     config.filling.clear();
     for &member in members {
         let known = before.iter().find(|filling| filling.member == member);
-        config.filling.push(known.copied().unwrap_or(Filling { member, stint: idx }));
+        config.filling.push(known.copied().unwrap_or(TransferTarget { member, transfer_id: idx }));
     }
     config.filling != before
 }

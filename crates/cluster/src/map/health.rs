@@ -5,7 +5,7 @@ mod tests;
 
 use ringhold_types::id::Generation;
 
-use crate::map::{Config, Map};
+use crate::map::{Map, SlotConfig};
 
 /// Nodes, by whether they are there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -68,8 +68,8 @@ impl SlotCounts {
 /// Whether every slot has its copies, none is on its way, and who takes no data has none.
 pub(crate) fn is_complete(map: &Map) -> bool {
     let wanted = usize::from(map.settings.replicas).min(map.takers());
-    let is_there = |config: &Config| config.generation > Generation(0);
-    let has_copies = |config: &Config| {
+    let is_there = |config: &SlotConfig| config.generation > Generation(0);
+    let has_copies = |config: &SlotConfig| {
         !is_there(config) || config.filling.is_empty() && config.isr.len() == wanted
     };
     let mut givers = map.nodes().filter(|(_, record)| record.is_alive && !record.takes_data());

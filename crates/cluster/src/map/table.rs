@@ -17,7 +17,7 @@ use std::sync::Arc;
 use ringhold_types::id::MapIdx;
 use ringhold_types::slot::{SLOTS, Slot};
 
-use super::Config;
+use super::SlotConfig;
 use crate::map::slot_set::SlotSet;
 
 const COUNT: usize = SLOTS as usize;
@@ -50,7 +50,7 @@ struct Rows {
 
 #[derive(Clone, Debug)]
 struct Row {
-    config: Arc<Config>,
+    config: Arc<SlotConfig>,
     /// The configuration's, beside the others'.
     ver: MapIdx,
     count: u16,
@@ -58,7 +58,7 @@ struct Row {
 
 impl Rows {
     /// The row of a configuration that has no slot yet.
-    fn add(&mut self, config: Config) -> u16 {
+    fn add(&mut self, config: SlotConfig) -> u16 {
         let row = Row { ver: config.ver, config: Arc::new(config), count: 0 };
         if self.free.len() > RESTING
             && let Some(place) = self.free.pop_front()
@@ -91,16 +91,16 @@ enum Became {
 
 impl Table {
     /// All slots of one configuration.
-    pub(crate) fn of(config: Config) -> Self {
+    pub(crate) fn of(config: SlotConfig) -> Self {
         let row = Row { ver: config.ver, config: Arc::new(config), count: SLOTS };
         let rows = Rows { all: vec![row], free: VecDeque::new() };
         Self { places: Arc::default(), rest: 0, rows: Arc::new(rows) }
     }
 
     /// The first `count` slots of one configuration, the others of none.
-    pub(crate) fn of_first(count: u16, config: Config) -> Self {
+    pub(crate) fn of_first(count: u16, config: SlotConfig) -> Self {
         let (first, rest) = (usize::from(count), COUNT - usize::from(count));
-        Self::of_runs(vec![(first, config), (rest, Config::default())])
+        Self::of_runs(vec![(first, config), (rest, SlotConfig::default())])
     }
 
     /// Slot by slot, from the first on: runs of equal configurations, each with its length.
@@ -108,8 +108,8 @@ impl Table {
     /// # Panics
     ///
     /// Unless the lengths sum up to the number of slots.
-    pub(crate) fn of_runs(runs: Vec<(usize, Config)>) -> Self {
-        let mut known: BTreeMap<Config, u16> = BTreeMap::new();
+    pub(crate) fn of_runs(runs: Vec<(usize, SlotConfig)>) -> Self {
+        let mut known: BTreeMap<SlotConfig, u16> = BTreeMap::new();
         let mut rows = Rows { all: Vec::new(), free: VecDeque::new() };
         let mut places = Vec::with_capacity(COUNT);
         for (count, config) in runs {
@@ -139,14 +139,14 @@ impl Table {
 
     /// The configuration of a slot.
     #[inline]
-    pub(crate) fn get(&self, slot: Slot) -> &Config {
+    pub(crate) fn get(&self, slot: Slot) -> &SlotConfig {
         &self.row(slot.index()).config
     }
 
     /// The configurations in the order of the slots, each with the number of slots that follow one another with it.
-    pub(crate) fn runs(&self) -> Vec<(usize, &Config)> {
+    pub(crate) fn runs(&self) -> Vec<(usize, &SlotConfig)> {
         let rest = (COUNT - self.places.len(), self.rest);
-        let mut runs: Vec<(usize, &Config)> = Vec::new();
+        let mut runs: Vec<(usize, &SlotConfig)> = Vec::new();
         for (count, place) in self.places.iter().map(|place| (1, *place)).chain([rest]) {
             let config = &*self.rows.all[usize::from(place)].config;
             match runs.last_mut() {
@@ -161,13 +161,13 @@ impl Table {
     }
 
     /// The configurations that there are, each with the number of its slots.
-    pub(crate) fn configs(&self) -> impl Iterator<Item = (&Config, u16)> {
+    pub(crate) fn configs(&self) -> impl Iterator<Item = (&SlotConfig, u16)> {
         let used = self.rows.all.iter().filter(|row| row.count > 0);
         used.map(|row| (&*row.config, row.count))
     }
 
     /// The slots of whose configuration `is_it` holds.
-    pub(crate) fn slots_where(&self, is_it: impl Fn(&Config) -> bool) -> SlotSet {
+    pub(crate) fn slots_where(&self, is_it: impl Fn(&SlotConfig) -> bool) -> SlotSet {
         let are: Vec<bool> =
             self.rows.all.iter().map(|row| row.count > 0 && is_it(&row.config)).collect();
         if !are.contains(&true) {
@@ -178,7 +178,11 @@ impl Table {
     }
 
     /// Does `change` to the configurations of `slots`, once to equal ones; it says whether it did anything.
-    pub(crate) fn change(&mut self, slots: &SlotSet, mut change: impl FnMut(&mut Config) -> bool) {
+    pub(crate) fn change(
+        &mut self,
+        slots: &SlotSet,
+        mut change: impl FnMut(&mut SlotConfig) -> bool,
+    ) {
         let mut became = vec![Became::Untried; self.rows.all.len()];
         let mut changed = Vec::new();
         for slot in slots.iter() {

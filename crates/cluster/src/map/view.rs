@@ -1,11 +1,11 @@
 //! What a node's shards are given of the cluster: the map, and the leases that answers depend on.
 //!
-//! `Core` owns it and publishes a new one whole when the map changes; the deadlines of leases are shared between
+//! `Controller` owns it and publishes a new one whole when the map changes; the deadlines of leases are shared between
 //! versions and move on by themselves. All times are of this node's own clock.
 //!
 //! Order that the protocol rests on (section 6.5): whoever grants a lease first raises `granted_until` and then reads the
 //! index it has applied; whoever applies a map first publishes the index and then reads `granted_until`. One thread does
-//! both here: `Core`'s.
+//! both here: `Controller`'s.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use ringhold_types::time::Instant;
 use super::log::TOUCHES_ALL;
 use super::replica::Role;
 use super::{FULL_MAX, Kept, Outbox, Refused, Replicas, SlotStore};
-use crate::map::Config;
+use crate::map::SlotConfig;
 use crate::replication::effect_buffer::EffectBytes;
 use crate::replication::message::{Body, Message, Operations, Position, Stamp};
 use crate::testing::coverage::mark;
@@ -40,7 +40,7 @@ impl Replicas {
     pub(super) fn follow_map(
         &mut self,
         slot: Slot,
-        config: &Config,
+        config: &SlotConfig,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
@@ -59,10 +59,11 @@ impl Replicas {
             // The session that is followed is of a newer configuration.
             return;
         }
-        let stint = replica.stint;
+        let transfer_id = replica.transfer_id;
         let is_in_sync = config.isr.contains(&me);
-        let is_being_filled =
-            config.stint_of(me).is_some_and(|current| current == stint || without(Rule::Stints));
+        let is_being_filled = config
+            .transfer_id_of(me)
+            .is_some_and(|current| current == transfer_id || without(Rule::Stints));
         if !is_in_sync && !is_being_filled {
             if replica.role != Role::Idle {
                 self.become_idle(slot, store);
@@ -260,7 +261,7 @@ impl Replicas {
         &mut self,
         (slot, from): (Slot, Member),
         session: Session,
-        stint: MapIdx,
+        transfer_id: MapIdx,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
@@ -282,7 +283,7 @@ impl Replicas {
         replica.generation = session.generation;
         replica.promised = session.epoch;
         replica.auth_ver = replica.auth_ver.max(session.ver);
-        replica.stint = stint;
+        replica.transfer_id = transfer_id;
         replica.follows = Some(from);
         replica.sid = session.sid;
         replica.parts = 0;

@@ -12,10 +12,10 @@ use ringhold_types::time::{Duration, Instant};
 use super::Replicas;
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
-use crate::timing::{DRIFT_THOUSANDTHS, LOAN_MAX};
+use crate::timing::{DRIFT_THOUSANDTHS, HOT_KEY_LEASE_MAX};
 
 /// How long that is for the primary, and for who takes over from it.
-pub(super) const LENT_MAX: Duration = lent(LOAN_MAX);
+pub(super) const LENT_MAX: Duration = lent(HOT_KEY_LEASE_MAX);
 /// Who waits for the end of a loan has so long to come again before there are new ones.
 const RECALLED: Duration = Duration::from_millis(50);
 /// While a command goes through all slots nothing is lent: for so long, since nobody says when it has ended.
@@ -26,12 +26,13 @@ const fn lent(loan: Duration) -> Duration {
     loan.saturating_add(loan.saturating_mul(2).checked_div(25).expect("it is not 0"))
 }
 
-const _: () =
-    assert!(LENT_MAX.as_micros() * 1000 >= LOAN_MAX.as_micros() * (1000 + 2 * DRIFT_THOUSANDTHS));
+const _: () = assert!(
+    LENT_MAX.as_micros() * 1000 >= HOT_KEY_LEASE_MAX.as_micros() * (1000 + 2 * DRIFT_THOUSANDTHS)
+);
 
 /// What a shard has lent.
 #[derive(Debug, Default)]
-pub(super) struct Loans {
+pub(super) struct HotKeyLeases {
     /// The slots of which something is; few at a time.
     of: BTreeMap<Slot, Loan>,
     /// Nothing is lent before.
@@ -47,7 +48,7 @@ struct Loan {
     recalled_until: Instant,
 }
 
-impl Loans {
+impl HotKeyLeases {
     /// Whether something of `slot` is lent.
     #[inline]
     pub(super) fn has(&self, slot: Slot, now: Instant) -> bool {
@@ -76,7 +77,7 @@ impl Replicas {
     /// Lends what was read of `slot` at `now`: for how long, by the clock of who asked and from when it did. `None`: it cannot be lent now.
     pub fn lend(&mut self, slot: Slot, now: Instant) -> Option<Duration> {
         let loan_ms = self.view.map.balancing.tuning.loan_ms;
-        let length = Duration::from_millis(loan_ms.into()).min(LOAN_MAX);
+        let length = Duration::from_millis(loan_ms.into()).min(HOT_KEY_LEASE_MAX);
         let until = now.after(lent(length));
         self.may_read(slot, until).ok()?;
         if now < self.loans.suspended_until {

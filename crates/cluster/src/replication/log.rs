@@ -77,13 +77,13 @@ impl Pending {
 
 /// The operations after a position.
 #[derive(Debug, Default)]
-pub(super) struct Tail {
+pub(super) struct SlotLog {
     base: Position,
     /// `None`: there are none.
     pending: Option<Box<Pending>>,
 }
 
-impl Tail {
+impl SlotLog {
     /// Has the processor fetch what is under way; whether there is any.
     #[inline]
     pub(super) fn fetch(&self) -> bool {

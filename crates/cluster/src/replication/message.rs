@@ -268,7 +268,7 @@ pub enum Body {
         /// The configuration it acts on.
         ver: MapIdx,
         /// The stint that this transfer fills.
-        stint: MapIdx,
+        transfer_id: MapIdx,
     },
     /// A part of the data as it is at this moment. (`XferEntry`, `XferOp`)
     TransferPart {
@@ -335,7 +335,7 @@ encoded_enum!(Body, "message" {
     6 => Ack { epoch, sid, seq },
     7 => Gap { epoch, sid, last },
     8 => Stale { promised },
-    9 => TransferStart { epoch, generation, sid, ver, stint },
+    9 => TransferStart { epoch, generation, sid, ver, transfer_id },
     10 => TransferPart { sid, number, effect },
     11 => TransferDone { sid, number, base, tail, stamp },
     12 => GaveUp { sid },

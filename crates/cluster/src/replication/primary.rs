@@ -14,7 +14,7 @@ use super::{
     Event, Executed, Kept, Outbox, RESEND_AFTER, Refused, Release, Replicas, Required, SlotStore,
     Ticket, Want,
 };
-use crate::map::Config;
+use crate::map::SlotConfig;
 use crate::replication::message::{Body, Message, Operation, Operations, Position};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
@@ -27,7 +27,7 @@ impl Replicas {
     pub(super) fn configure(
         &mut self,
         now: Instant,
-        (slot, old): (Slot, &Config),
+        (slot, old): (Slot, &SlotConfig),
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
@@ -67,7 +67,7 @@ impl Replicas {
     }
 
     /// What was granted to primaries before this epoch must run out before this member serves (section 7.1).
-    fn raise_fence(&mut self, now: Instant, slot: Slot, (old, config): (&Config, &Config)) {
+    fn raise_fence(&mut self, now: Instant, slot: Slot, (old, config): (&SlotConfig, &SlotConfig)) {
         let leases = &self.view.leases;
         let is_one_step = config.epoch == old.epoch.next();
         let is_proven = old.primary.is_none_or(|primary| self.view.map.is_proven_dead(primary));
@@ -89,7 +89,7 @@ impl Replicas {
         &mut self,
         now: Instant,
         slot: Slot,
-        config: &Config,
+        config: &SlotConfig,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
@@ -128,7 +128,7 @@ impl Replicas {
         &mut self,
         now: Instant,
         slot: Slot,
-        config: &Config,
+        config: &SlotConfig,
         store: &mut impl SlotStore,
         out: &mut Outbox,
     ) {
@@ -136,18 +136,19 @@ impl Replicas {
         let replica = self.replica_mut(slot);
         let Some(primary) = &mut replica.primary else { return };
         primary.gave_up.retain(|member| config.isr.contains(member));
-        let is_listed = |member: Member, stint: Option<MapIdx>| {
-            required.contains(&member) || stint.is_some() && config.stint_of(member) == stint
+        let is_listed = |member: Member, transfer_id: Option<MapIdx>| {
+            required.contains(&member)
+                || transfer_id.is_some() && config.transfer_id_of(member) == transfer_id
         };
-        let ends = |member: Member, stint: MapIdx| {
-            !without(Rule::Stints) && !is_listed(member, Some(stint))
+        let ends = |member: Member, transfer_id: MapIdx| {
+            !without(Rule::Stints) && !is_listed(member, Some(transfer_id))
         };
-        primary.transfers.retain(|transfer| !ends(transfer.member, transfer.stint));
+        primary.transfers.retain(|transfer| !ends(transfer.member, transfer.transfer_id));
         primary.followers.retain(|follower| {
             required.contains(&follower.member)
-                || config
-                    .stint_of(follower.member)
-                    .is_some_and(|stint| follower.stint == stint || without(Rule::Stints))
+                || config.transfer_id_of(follower.member).is_some_and(|transfer_id| {
+                    follower.transfer_id == transfer_id || without(Rule::Stints)
+                })
         });
         // One follower is kept in place again; in the memory that two have needed it would be a cache miss for each write.
         primary.followers.shrink_to_fit();
@@ -224,7 +225,7 @@ impl Replicas {
         primary.followers.push(Follower {
             member,
             sid,
-            stint: MapIdx(0),
+            transfer_id: MapIdx(0),
             next: commit.next(),
             matched: commit,
             told: Seq(0),
@@ -495,7 +496,7 @@ impl Replicas {
             return;
         }
         let Some(follower) = replica.follower(from, sid) else { return };
-        let is_first = !follower.is_synced && follower.stint != MapIdx(0);
+        let is_first = !follower.is_synced && follower.transfer_id != MapIdx(0);
         if is_first {
             // It was filled, and follows from here on.
             follower.is_synced = true;

@@ -45,7 +45,8 @@ impl Replicas {
         let Some(primary) = &replica.primary else { return false };
         let config = self.view.map.slot(slot);
         let is_newcomer = |follower: &Follower| {
-            follower.is_synced && config.stint_of(follower.member) == Some(follower.stint)
+            follower.is_synced
+                && config.transfer_id_of(follower.member) == Some(follower.transfer_id)
         };
         matches!(replica.role, Role::Primary(Phase::Quiesce(_)))
             || !primary.gave_up.is_empty()
@@ -106,14 +107,14 @@ impl Replicas {
             .followers
             .iter()
             .filter(|follower| follower.is_synced && follower.matched == last)
-            .filter(|follower| config.stint_of(follower.member) == Some(follower.stint))
+            .filter(|follower| config.transfer_id_of(follower.member) == Some(follower.transfer_id))
             .filter(|follower| now < leases.held_until(follower.member))
-            .map(|follower| (follower.member, follower.stint))
+            .map(|follower| (follower.member, follower.transfer_id))
             .collect();
         let pending = primary.pending_add.clone();
         // Proposed once, it is required until the configuration changes, whether it has everything again or not.
         let again = config.filling.iter().filter(|filling| pending.contains(&filling.member));
-        let again: Vec<_> = again.map(|filling| (filling.member, filling.stint)).collect();
+        let again: Vec<_> = again.map(|filling| (filling.member, filling.transfer_id)).collect();
         let Some(primary) = &mut self.replica_mut(slot).primary else { return };
         for (who, stint) in ready.into_iter().chain(again) {
             if !primary.pending_add.contains(&who) && primary.pending_add.try_push(who).is_err() {
@@ -121,7 +122,10 @@ impl Replicas {
             }
             // Who has given up holds up writes until it was added, and can be removed.
             if additions == Additions::Proposed || primary.gave_up.contains(&who) {
-                proposals.entry(Proposal::Add { who, stint }).or_default().insert(slot);
+                proposals
+                    .entry(Proposal::Add { who, transfer_id: stint })
+                    .or_default()
+                    .insert(slot);
             }
         }
         let is_all_pending =

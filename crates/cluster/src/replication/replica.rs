@@ -5,7 +5,7 @@ use ringhold_types::id::{Epoch, Generation, MapIdx, Member, Seq};
 use ringhold_types::time::Instant;
 use smallvec::SmallVec;
 
-use super::log::{Spares, Tail};
+use super::log::{SlotLog, Spares};
 use super::{TAIL_COUNT_MAX, TAIL_LEN_MAX, Want};
 use crate::map::FILLING_MAX;
 use crate::replication::message::Position;
@@ -54,7 +54,7 @@ pub(super) struct Replica {
     /// Whether it is among the slots with operations that were not sent yet.
     pub(super) is_unsent: bool,
     pub(super) commit: Seq,
-    pub(super) tail: Tail,
+    pub(super) tail: SlotLog,
     /// The session of whom we follow with us.
     pub(super) sid: u64,
     /// Whom we follow.
@@ -68,7 +68,7 @@ pub(super) struct Replica {
     pub(super) auth_ver: MapIdx,
     pub(super) generation: Generation,
     /// The stint that our data was filled in.
-    pub(super) stint: MapIdx,
+    pub(super) transfer_id: MapIdx,
     /// The parts of the transfer that have come.
     pub(super) parts: u64,
     /// What was granted to earlier primaries ends then.
@@ -114,7 +114,7 @@ pub(super) struct Follower {
     pub(super) member: Member,
     pub(super) sid: u64,
     /// The stint it was filled in by this primary; 0: it was in sync before.
-    pub(super) stint: MapIdx,
+    pub(super) transfer_id: MapIdx,
     /// The next operation to send.
     pub(super) next: Seq,
     /// It has everything up to here.
@@ -137,7 +137,7 @@ pub(super) struct Follower {
 #[derive(Clone, Debug)]
 pub(super) struct Transfer {
     pub(super) member: Member,
-    pub(super) stint: MapIdx,
+    pub(super) transfer_id: MapIdx,
     pub(super) sid: u64,
     /// Where the walk goes on; `None`: at the beginning.
     pub(super) cursor: Option<u64>,

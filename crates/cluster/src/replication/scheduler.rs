@@ -85,7 +85,7 @@ pub(super) enum Next {
 
 /// What is to be looked at.
 #[derive(Debug)]
-pub(super) struct Agenda {
+pub(super) struct Scheduler {
     /// Slots with something to do.
     busy: Set,
     /// Those among them that each tick matters to, or that something has happened to since the last.
@@ -100,7 +100,7 @@ pub(super) struct Agenda {
     ticks: usize,
 }
 
-impl Agenda {
+impl Scheduler {
     /// Nothing, of a shard of so many slots.
     pub(super) fn new(slots: usize) -> Self {
         let set = || Set::new(slots);
@@ -133,7 +133,7 @@ impl Agenda {
         self.urgent.remove(idx);
     }
 
-    /// A slot is left out of proposals until [`Agenda::end_gathering`], or until something happens to it.
+    /// A slot is left out of proposals until [`Scheduler::end_gathering`], or until something happens to it.
     pub(super) fn gather(&mut self, idx: usize) {
         self.proposing.remove(idx);
         self.gathered.insert(idx);
@@ -156,7 +156,7 @@ impl Agenda {
         self.fence_until = self.fence_until.min(until);
     }
 
-    /// What a tick looks at, taken off: [`Agenda::keep`] and [`Agenda::fence`] put it back.
+    /// What a tick looks at, taken off: [`Scheduler::keep`] and [`Scheduler::fence`] put it back.
     pub(super) fn due(&mut self, now: Instant) -> Vec<usize> {
         self.ticks = (self.ticks + 1) % PATIENCE;
         if now > self.fence_until {

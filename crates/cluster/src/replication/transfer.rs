@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use super::replica::{Follower, Phase, Primary, Role, Transfer};
 use super::slow_backups::LATE;
 use super::{Outbox, Replicas, SlotStore, TRANSFER_STALL};
-use crate::map::{FILLING_MAX, Filling};
+use crate::map::{FILLING_MAX, TransferTarget};
 use crate::replication::effect_buffer::EffectBytes;
 use crate::replication::message::{Body, Message};
 use crate::testing::coverage::mark;
@@ -90,7 +90,7 @@ impl Replicas {
 
     /// A member that is to be filled and whose transfer has not begun. One that has begun needs no tick: thousands wait for
     /// their turn to be sent.
-    pub(super) fn next_to_fill(&self, slot: Slot) -> Option<Filling> {
+    pub(super) fn next_to_fill(&self, slot: Slot) -> Option<TransferTarget> {
         let mut filling = self.view.map.slot(slot).filling.iter();
         let next = filling.find(|filling| {
             // A7: a required member has everything, and would lose it.
@@ -120,21 +120,28 @@ impl Replicas {
         });
     }
 
-    fn start_transfer(&mut self, slot: Slot, filling: Filling, out: &mut Outbox) {
-        let Filling { member, stint } = filling;
+    fn start_transfer(&mut self, slot: Slot, filling: TransferTarget, out: &mut Outbox) {
+        let TransferTarget { member, transfer_id: stint } = filling;
         let sid = self.next_sid();
         let ver = self.view.map.slot(slot).ver;
         let replica = self.replica_mut(slot);
         let (epoch, generation) = (replica.promised, replica.generation);
         let Some(primary) = &mut replica.primary else { return };
-        let transfer =
-            Transfer { member, stint, sid, cursor: None, parts: 0, step_len: 0, refused_at: None };
+        let transfer = Transfer {
+            member,
+            transfer_id: stint,
+            sid,
+            cursor: None,
+            parts: 0,
+            step_len: 0,
+            refused_at: None,
+        };
         if primary.transfers.len() >= FILLING_MAX {
             return;
         }
         primary.transfers.push(transfer);
         self.moving.insert(self.index(slot));
-        let body = Body::TransferStart { epoch, generation, sid, ver, stint };
+        let body = Body::TransferStart { epoch, generation, sid, ver, transfer_id: stint };
         out.messages.push((member, Message { slot, body }));
     }
 
@@ -188,13 +195,14 @@ impl Replicas {
         let Some(base) = replica.tail.at(commit) else { return };
         let tail = replica.tail.after(commit, usize::MAX);
         let Some(primary) = &mut replica.primary else { return };
-        let Transfer { member, stint, sid, parts, step_len, .. } = primary.transfers.remove(idx);
+        let Transfer { member, transfer_id: stint, sid, parts, step_len, .. } =
+            primary.transfers.remove(idx);
         // A long value is on its way for a while before the end of the transfer arrives.
         let under_way = Duration::from_micros((step_len / SLOW_RATE) as u64);
         primary.followers.push(Follower {
             member,
             sid,
-            stint,
+            transfer_id: stint,
             next: Seq(commit.0 + tail.len() as u64).next(),
             matched: commit,
             told: commit,
@@ -226,7 +234,7 @@ impl Replicas {
             primary.transfers.retain(|transfer| transfer.member != member);
             // The end of its transfer was lost, or the answer to that.
             primary.followers.retain(|follower| {
-                let is_filled = follower.is_synced || follower.stint == MapIdx(0);
+                let is_filled = follower.is_synced || follower.transfer_id == MapIdx(0);
                 follower.member != member || is_filled || is_required
             });
             mark("session.reconnected");

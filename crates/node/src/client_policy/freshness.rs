@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_types::time::{Duration, Instant};
 
-use crate::shard::invalidation::{News, PARTS, part_of};
+use crate::shard::invalidation::{Invalidations, PARTS, part_of};
 
 /// What a client knows of changes, of its own and of others. Shared by all who read and write.
 #[derive(Debug)]
@@ -101,7 +101,7 @@ impl Freshness {
 
     /// Takes a node's answer to the question that was sent to it at `asked`. The answers of a node are taken in the order of the questions, each of which names the
     /// one before.
-    pub fn learn(&self, asked: Instant, news: &News) {
+    pub fn learn(&self, asked: Instant, news: &Invalidations) {
         for (slot, parts) in &news.changed {
             let first = slot.index() * PARTS;
             for part in (0..PARTS).filter(|part| parts >> part & 1 == 1) {

@@ -12,7 +12,7 @@ use crate::client_registry::ClientRecord;
 use crate::error::Failure;
 use crate::number;
 use crate::session::resp::Replies;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 
 /// The longest pause, in milliseconds: a day.
 const PAUSE_MAX_MILLIS: i64 = 24 * 60 * 60 * 1000;
@@ -21,7 +21,7 @@ const NO_SUCH_CLIENT: Failure = Failure::text("ERR No such client");
 
 /// `CLIENT GETNAME | ID | INFO | KILL | LIST | NO-EVICT | NO-TOUCH | PAUSE | REPLY | SETINFO | SETNAME | UNBLOCK |
 /// UNPAUSE | HELP`
-pub(super) fn client<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn client<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"id" => {
@@ -69,7 +69,7 @@ fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }
 
-fn on_or_off<C: Cells>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, Failure> {
+fn on_or_off<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, Failure> {
     if call.args.is(idx, "on") {
         Ok(true)
     } else if call.args.is(idx, "off") {
@@ -79,13 +79,13 @@ fn on_or_off<C: Cells>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, Failu
     }
 }
 
-fn getname<C: Cells>(call: &mut Call<'_, '_, C>) {
+fn getname<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     let name = call.session.record.names().name;
     if name.is_empty() { call.reply().null() } else { call.reply().bulk(name.as_bytes()) }
 }
 
 /// `CLIENT SETINFO LIB-NAME name | LIB-VER version`
-fn setinfo<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn setinfo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let attribute = call.args.get(2).to_ascii_lowercase();
     let is_library = match attribute.as_slice() {
         b"lib-name" => true,
@@ -107,7 +107,7 @@ fn setinfo<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// Whether a `TYPE` names what every client here is; the others are kinds that Redis knows.
-fn is_type_normal<C: Cells>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, Failure> {
+fn is_type_normal<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, Failure> {
     let word = call.args.get(idx).to_ascii_lowercase();
     match word.as_slice() {
         b"normal" => Ok(true),
@@ -120,13 +120,13 @@ fn is_type_normal<C: Cells>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, 
 }
 
 /// Argument `idx` as the number of a client.
-fn client_id<C: Cells>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failure> {
+fn client_id<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failure> {
     let id = number::parse_u64(call.args.get(idx)).filter(|id| *id > 0);
     id.ok_or(Failure::text("ERR client-id should be greater than 0"))
 }
 
 /// Argument `idx` as the age of a connection, in seconds.
-fn age_s<C: Cells>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failure> {
+fn age_s<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failure> {
     let age_s = number::parse_i64(call.args.get(idx));
     let age_s = age_s.ok_or(Failure::text("ERR maxage is not an integer or out of range"))?;
     let age_s = u64::try_from(age_s).ok().filter(|age_s| *age_s > 0);
@@ -134,7 +134,7 @@ fn age_s<C: Cells>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failure> {
 }
 
 /// `CLIENT LIST [TYPE type] [ID id …]`
-fn list<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut ids = None;
     let mut is_shown = true;
     if call.args.len() > 2 {
@@ -177,7 +177,7 @@ struct Victims {
 
 impl Victims {
     /// Reads the filters from argument 2 on.
-    fn parse<C: Cells>(call: &Call<'_, '_, C>) -> Result<Self, Failure> {
+    fn parse<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Self, Failure> {
         let mut victims = Self { spares_me: true, ..Self::default() };
         let text = |idx: usize| String::from_utf8_lossy(call.args.get(idx)).into_owned();
         for idx in (2..call.args.len()).step_by(2) {
@@ -213,7 +213,7 @@ impl Victims {
 }
 
 /// `CLIENT KILL address:port`, or `CLIENT KILL filter value [filter value …]`
-fn kill<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn kill<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (me, now) = (call.session.record.id, call.now);
     if call.args.len() == 3 {
         let address = String::from_utf8_lossy(call.args.get(2)).into_owned();
@@ -230,7 +230,7 @@ fn kill<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE | ALL]`
-fn pause<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn pause<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let is_of_all = match call.args.len() {
         3 => true,
         4 if call.args.is(3, "all") => true,
@@ -251,7 +251,7 @@ fn pause<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `CLIENT REPLY ON | OFF | SKIP`
-fn reply<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn reply<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if call.args.is(2, "on") {
         call.session.replies = Replies::On;
         call.reply().ok();
@@ -269,7 +269,7 @@ fn reply<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `CLIENT UNBLOCK id [TIMEOUT | ERROR]`
-fn unblock<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn unblock<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if call.args.len() > 4 {
         let word = String::from_utf8_lossy(call.args.get(1)).into_owned();
         return Err(Failure::owned(format!(
@@ -286,7 +286,7 @@ fn unblock<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-impl<C: Cells> Call<'_, '_, C> {
+impl<C: ShardLocks> Call<'_, '_, C> {
     /// Has the record say what the session is at this moment, so that a list is right about the one who asks.
     fn tell_record(&self) {
         let record = Arc::clone(&self.session.record);

@@ -22,7 +22,7 @@ use super::{Call, Done, command, internal, load};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::routing::split::is_told_by_all;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 
 const NOT_HERE: Failure = Failure::text("ERR This instance has cluster support disabled");
 const UNKNOWN_NODE: &str = "ERR Unknown node ";
@@ -33,7 +33,7 @@ pub(crate) fn is_internal(id: CommandId, args: Args<'_>) -> bool {
 }
 
 /// `CLUSTER subcommand`
-pub(super) fn cluster<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if internal::is_of_round(CommandId::Cluster, call.args) {
         return internal::run(call);
     }
@@ -103,7 +103,7 @@ pub(super) fn cluster<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `ASKING`: a slot is never between two nodes.
-pub(super) fn accept<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn accept<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if !call.session.is_cluster_view {
         return Err(NOT_HERE);
     }
@@ -112,18 +112,18 @@ pub(super) fn accept<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `READONLY`, `READWRITE`: whether reads of hot keys may be answered by another node than theirs.
-pub(super) fn set_read_only<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn set_read_only<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     accept(call)?;
     call.session.is_read_only = call.args.is(0, "readonly");
     Ok(())
 }
 
-fn slot<C: Cells>(call: &Call<'_, '_, C>) -> Result<Slot, Failure> {
+fn slot<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Slot, Failure> {
     let slot = u16::try_from(call.integer(2)?).ok().and_then(Slot::new);
     slot.ok_or(Failure::text("ERR Invalid slot"))
 }
 
-fn keys_in_slot<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn keys_in_slot<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (slot, count) = (slot(call)?, call.integer(3)?);
     let count = usize::try_from(count).map_err(|_| Failure::text("ERR Invalid number of keys"))?;
     let (namespace, now) = (call.session.namespace, call.now);

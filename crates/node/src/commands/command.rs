@@ -10,10 +10,10 @@ use super::{Call, Done};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::glob::Pattern;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 
 /// `COMMAND [COUNT | INFO | DOCS | LIST | GETKEYS | GETKEYSANDFLAGS | HELP]`
-pub(super) fn command<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn command<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"" => info_of_all(call),
@@ -32,7 +32,7 @@ pub(super) fn command<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// Answers the subcommands of a command, a line each.
-pub(super) fn help<C: Cells>(call: &mut Call<'_, '_, C>, id: CommandId) {
+pub(super) fn help<C: ShardLocks>(call: &mut Call<'_, '_, C>, id: CommandId) {
     let command = id.command();
     let mut reply = call.reply();
     reply.array(1 + 2 * command.subcommands.len());
@@ -47,14 +47,14 @@ pub(super) fn help<C: Cells>(call: &mut Call<'_, '_, C>, id: CommandId) {
     }
 }
 
-fn enabled<'a, C: Cells>(
+fn enabled<'a, C: ShardLocks>(
     call: &'a Call<'_, '_, C>,
 ) -> impl Iterator<Item = &'static Command> + use<'a, C> {
     COMMANDS.iter().filter(|command| !call.node.disabled_commands.has(command.id))
 }
 
 /// The enabled command, or `command|subcommand`, of this name.
-fn named<C: Cells>(call: &Call<'_, '_, C>, name: &[u8]) -> Option<&'static Command> {
+fn named<C: ShardLocks>(call: &Call<'_, '_, C>, name: &[u8]) -> Option<&'static Command> {
     let (name, sub) = match name.iter().position(|byte| *byte == b'|') {
         Some(bar) => (&name[..bar], Some(&name[bar + 1..])),
         None => (name, None),
@@ -66,14 +66,14 @@ fn named<C: Cells>(call: &Call<'_, '_, C>, name: &[u8]) -> Option<&'static Comma
     }
 }
 
-fn info_of_all<C: Cells>(call: &mut Call<'_, '_, C>) {
+fn info_of_all<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     let all: Vec<_> = enabled(call).collect();
     let mut reply = call.reply();
     reply.array(all.len());
     all.iter().for_each(|command| describe(command, &mut reply));
 }
 
-fn info<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if call.args.len() == 2 {
         info_of_all(call);
         return Ok(());
@@ -159,7 +159,7 @@ fn describe_keys(spec: &KeySpec, reply: &mut Encoder<'_>) {
     field(reply, "limit", 0);
 }
 
-fn docs<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn docs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let asked: Vec<_> = if call.args.len() == 2 {
         enabled(call).collect()
     } else {
@@ -239,7 +239,7 @@ fn document_arguments(arguments: &[Argument], specs: &mut Range<usize>, reply: &
 }
 
 /// `COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]`
-fn list<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let filter = match call.args.len() {
         2 => None,
         5 if call.args.is(2, "filterby") => Some((call.args.get(3), call.args.get(4))),
@@ -273,7 +273,7 @@ fn list<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `COMMAND GETKEYS command [argument …]`, with what is done with each key if `are_flags_wanted`.
-fn keys<C: Cells>(call: &mut Call<'_, '_, C>, are_flags_wanted: bool) -> Done {
+fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>, are_flags_wanted: bool) -> Done {
     let asked: Args<'_> = call.args.from(2);
     let command =
         named(call, asked.get(0)).ok_or(Failure::text("ERR Invalid command specified"))?;

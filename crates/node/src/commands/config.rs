@@ -8,8 +8,8 @@ use crate::error::Failure;
 use crate::glob::Pattern;
 use crate::namespaces::Namespace;
 use crate::number;
-use crate::shard::ShardCell;
-use crate::shard::access::{Cells, with_room};
+use crate::shard::ShardState;
+use crate::shard::access::{ShardLocks, with_room};
 use crate::state::NodeState;
 use ringhold_store::entry::UpdateError;
 use ringhold_types::id::NamespaceId;
@@ -116,7 +116,7 @@ pub(super) fn policy(node: &NodeState) -> &'static str {
 }
 
 /// Switches the eviction of all databases, or of none: what was switched is switched back when a shard has no room.
-fn set_policy<C: Cells>(call: &mut Call<'_, '_, C>, is_evicted: bool) -> Done {
+fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, is_evicted: bool) -> Done {
     let mut switched = Vec::new();
     for id in (0..DATABASES).map(NamespaceId) {
         let Some(row) = call.node.namespaces.set_evicted(id, is_evicted) else { continue };
@@ -135,7 +135,10 @@ fn set_policy<C: Cells>(call: &mut Call<'_, '_, C>, is_evicted: bool) -> Done {
 }
 
 /// Tells every shard the settings of a database. What is over a quota goes with later ticks.
-fn tell_shards<C: Cells>(call: &mut Call<'_, '_, C>, row: &Namespace) -> Result<(), UpdateError> {
+fn tell_shards<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    row: &Namespace,
+) -> Result<(), UpdateError> {
     let now = call.now;
     // The first slots are in one shard each.
     for slot in (0..SLOTS).filter_map(Slot::new).take(call.access.cells().count()) {
@@ -143,7 +146,7 @@ fn tell_shards<C: Cells>(call: &mut Call<'_, '_, C>, row: &Namespace) -> Result<
             let shards = u64::try_from(cells.count()).unwrap_or(u64::MAX);
             let quota = row.terms.quota.map(|quota| quota / shards);
             let tell =
-                |cell: &mut ShardCell| cell.configure(row.id, quota, row.terms.is_evicted, now);
+                |cell: &mut ShardState| cell.configure(row.id, quota, row.terms.is_evicted, now);
             with_room(cells, cell, now, tell).map(|_is_within| ())
         })?;
     }
@@ -177,7 +180,7 @@ fn memory(text: &str) -> Option<u64> {
 }
 
 /// `CONFIG GET | SET | RESETSTAT | HELP`
-pub(super) fn config<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn config<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"get" => get(call)?,
@@ -191,7 +194,7 @@ pub(super) fn config<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn get<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut is_asked = [false; SETTINGS.len()];
     for idx in 2..call.args.len() {
         let pattern = call.args.get(idx).to_ascii_lowercase();
@@ -213,7 +216,7 @@ fn get<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// All settings or none: when a value is refused, those before it are as they were.
-fn set<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if !call.args.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);
     }

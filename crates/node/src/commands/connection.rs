@@ -8,7 +8,7 @@ use super::{Call, Done};
 use crate::auth::DEFAULT_USER;
 use crate::error::Failure;
 use crate::number;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 
 /// The version of Redis whose behaviour clients may count on.
 pub(super) const REDIS_VERSION: &str = "7.2.5";
@@ -20,7 +20,7 @@ const WRONG_PASSWORD: Failure =
     Failure::text("WRONGPASS invalid username-password pair or user is disabled.");
 
 /// `PING [message]`
-pub(super) fn ping<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn ping<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let message = call.args.get(1);
     match call.args.len() {
         1 => call.reply().simple("PONG"),
@@ -31,20 +31,20 @@ pub(super) fn ping<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `ECHO message`
-pub(super) fn echo<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn echo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let message = call.args.get(1);
     call.reply().bulk(message);
     Ok(())
 }
 
 /// `QUIT`; the connection closes after the answer.
-pub(super) fn quit<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn quit<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     call.reply().ok();
     Ok(())
 }
 
 /// `RESET`: the connection is as it was when it was accepted, its number and library excepted.
-pub(super) fn reset<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn reset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     forget_watched(call.session, call.access);
     call.session.reset();
     call.reply().simple("RESET");
@@ -52,7 +52,7 @@ pub(super) fn reset<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `SELECT database`
-pub(super) fn select<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn select<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if call.session.is_cluster_view && call.integer(1)? != 0 {
         return Err(Failure::text("ERR SELECT is not allowed in cluster mode"));
     }
@@ -62,7 +62,7 @@ pub(super) fn select<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `AUTH [username] password`
-pub(super) fn auth<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn auth<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (user, password) = match call.args.len() {
         2 => (DEFAULT_USER, call.args.get(1)),
         3 => (call.args.get(1), call.args.get(2)),
@@ -78,7 +78,7 @@ pub(super) fn auth<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn authenticate<C: Cells>(call: &mut Call<'_, '_, C>, user: &[u8], password: &[u8]) -> Done {
+fn authenticate<C: ShardLocks>(call: &mut Call<'_, '_, C>, user: &[u8], password: &[u8]) -> Done {
     let is_right = !call.node.passwords.are_required() || call.node.passwords.accept(password);
     if user != DEFAULT_USER || !is_right {
         return Err(WRONG_PASSWORD);
@@ -88,7 +88,7 @@ fn authenticate<C: Cells>(call: &mut Call<'_, '_, C>, user: &[u8], password: &[u
 }
 
 /// `HELLO [version [AUTH username password] [SETNAME name]]`
-pub(super) fn hello<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut protocol = call.session.protocol;
     if call.args.len() > 1 {
         protocol = match number::parse_i64(call.args.get(1)) {

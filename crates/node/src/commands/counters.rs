@@ -7,32 +7,32 @@ use super::strings::put_as;
 use super::{Call, Done};
 use crate::error::Failure;
 use crate::number;
-use crate::shard::access::{Cells, with_room};
+use crate::shard::access::{ShardLocks, with_room};
 use crate::shard::content_types::OwnContentType;
 
 const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
 const NOT_FINITE: Failure = Failure::text("ERR increment would produce NaN or Infinity");
 
 /// `INCR key`, `DECR key`
-pub(super) fn step<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn step<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let by = if call.args.is(0, "decr") { -1 } else { 1 };
     add(call, by)
 }
 
 /// `INCRBY key increment`
-pub(super) fn incrby<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn incrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let by = call.integer(2)?;
     add(call, by)
 }
 
 /// `DECRBY key decrement`
-pub(super) fn decrby<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn decrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let by = call.integer(2)?.checked_neg().ok_or(Failure::text("ERR decrement would overflow"))?;
     add(call, by)
 }
 
 /// Adds `by` to the counter that is argument 1; a missing one begins at 0, the time to live stays.
-fn add<C: Cells>(call: &mut Call<'_, '_, C>, by: i64) -> Done {
+fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> Done {
     let sum = rewrite(call, |old| {
         let before = match old {
             None => Some(0),
@@ -46,7 +46,7 @@ fn add<C: Cells>(call: &mut Call<'_, '_, C>, by: i64) -> Done {
 }
 
 /// `INCRBYFLOAT key increment`: 64-bit floating point, where Redis has 80 bits.
-pub(super) fn incrbyfloat<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn incrbyfloat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let by = number::parse_f64(call.args.get(2)).ok_or(NOT_FLOAT)?;
     let Float(text) = rewrite(call, |old| {
         let before = match old {
@@ -83,7 +83,7 @@ impl Number for Float {
 }
 
 /// Replaces the value of argument 1 by the number that `next` makes of it; its time to live stays.
-fn rewrite<C: Cells, N: Number>(
+fn rewrite<C: ShardLocks, N: Number>(
     call: &mut Call<'_, '_, C>,
     next: impl Fn(Option<ValueRef<'_>>) -> Result<N, Failure>,
 ) -> Result<N, Failure> {

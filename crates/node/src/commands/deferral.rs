@@ -5,13 +5,13 @@ use super::{Call, Done};
 use crate::buffer_budget::FREE_LEN_MAX;
 use crate::error::Failure;
 use crate::limits::REPLY_LEN_MAX;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 
 /// The command is to be executed again: it would have its client hold more than there is room for, or has done a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PutOff;
+pub struct Deferred;
 
-impl<C: Cells> Call<'_, '_, C> {
+impl<C: ShardLocks> Call<'_, '_, C> {
     /// Fails when the reply that began at `start` has become too long.
     ///
     /// # Errors

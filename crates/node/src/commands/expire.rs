@@ -8,33 +8,33 @@ use ringhold_types::time::UnixTime;
 use super::options::{Base, DEADLINE_MAX_MILLIS, Unit};
 use super::{Call, Done};
 use crate::error::Failure;
-use crate::shard::access::{Cells, with_room};
+use crate::shard::access::{ShardLocks, with_room};
 use crate::stats::Counter;
 
 /// `TTL key`
-pub(super) fn ttl<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn ttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     // Redis rounds to the nearest second.
     answer(call, |deadline, now| (deadline.saturating_sub(now).max(0) + 500) / 1000)
 }
 
 /// `PTTL key`
-pub(super) fn pttl<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn pttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     answer(call, |deadline, now| deadline.saturating_sub(now).max(0))
 }
 
 /// `EXPIRETIME key`
-pub(super) fn expiretime<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn expiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     answer(call, |deadline, _| (deadline + 500) / 1000)
 }
 
 /// `PEXPIRETIME key`
-pub(super) fn pexpiretime<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn pexpiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     answer(call, |deadline, _| deadline)
 }
 
 /// Answers what `figure` makes of the deadline of argument 1 and the time, both in milliseconds since 1970; -1: it has
 /// none, -2: no such key.
-fn answer<C: Cells>(call: &mut Call<'_, '_, C>, figure: impl Fn(i64, i64) -> i64) -> Done {
+fn answer<C: ShardLocks>(call: &mut Call<'_, '_, C>, figure: impl Fn(i64, i64) -> i64) -> Done {
     let (key, now) = (call.key(1), call.now);
     let number = call.access.read(key.at.slot, |cell| match cell.peek(key, now) {
         Lookup::Miss | Lookup::Expired => -2,
@@ -49,7 +49,7 @@ fn answer<C: Cells>(call: &mut Call<'_, '_, C>, figure: impl Fn(i64, i64) -> i64
 }
 
 /// `PERSIST key`
-pub(super) fn persist<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn persist<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     change(call, |deadlines, _| {
         deadlines.hard.map_or(Decision::Keep, |_| Decision::Touch(Deadlines::NEVER))
     })
@@ -66,7 +66,7 @@ struct Condition {
 }
 
 impl Condition {
-    fn parse<C: Cells>(call: &Call<'_, '_, C>) -> Result<Self, Failure> {
+    fn parse<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Self, Failure> {
         let mut condition = Self::default();
         for idx in 3..call.args.len() {
             let flag = match call.args.get(idx).to_ascii_lowercase().as_slice() {
@@ -103,7 +103,7 @@ impl Condition {
 }
 
 /// `[P]EXPIRE[AT] key time [NX | XX | GT | LT]`: with `P` the time is in milliseconds, with `AT` it counts from 1970.
-pub(super) fn expire<C: Cells>(command: &str, call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn expire<C: ShardLocks>(command: &str, call: &mut Call<'_, '_, C>) -> Done {
     let unit = if command.starts_with('p') { Unit::Millis } else { Unit::Seconds };
     let base = if command.ends_with("at") { Base::Epoch } else { Base::Now };
     let invalid = || Failure::invalid_expire(command);
@@ -135,7 +135,7 @@ fn millis(time: UnixTime) -> i64 {
 }
 
 /// Does with argument 1 what `decide` makes of its deadlines and the clock of its slot; answers whether that was anything.
-fn change<C: Cells>(
+fn change<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     decide: impl Fn(Deadlines, UnixTime) -> Decision<'static>,
 ) -> Done {

@@ -15,7 +15,7 @@ use super::load::whole;
 use super::{Call, Done, command};
 use crate::error::Failure;
 use crate::load::{Amounts, HotKey, Measure, Plan, Told};
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 
 /// The most keys that are told, and the longest session in seconds.
 const COUNT_MAX: i64 = 64;
@@ -36,7 +36,7 @@ const BAD_SLOTS: Failure =
     Failure::text("ERR SLOTS takes how many there are and the numbers of slots that this node has");
 
 /// `HOTKEYS START|STOP|GET|RESET|HELP`
-pub(super) fn hotkeys<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn hotkeys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let now = call.now.instant;
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"start" => return start(call),
@@ -69,13 +69,13 @@ pub(super) fn hotkeys<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// What this process has used of processors: itself, and the system for it, in microseconds.
-fn cpu<C: Cells>(call: &Call<'_, '_, C>) -> [u64; 2] {
+fn cpu<C: ShardLocks>(call: &Call<'_, '_, C>) -> [u64; 2] {
     let process = &call.node.process;
     [&process.cpu_user_us, &process.cpu_system_us].map(|gauge| gauge.load(Relaxed))
 }
 
 /// `HOTKEYS START METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]]`
-fn start<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn start<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let plan = plan(call)?;
     if !call.node.load.tracking().start(plan, call.now, cpu(call)) {
         return Err(IN_PROGRESS);
@@ -84,7 +84,7 @@ fn start<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn plan<C: Cells>(call: &Call<'_, '_, C>) -> Result<Plan, Failure> {
+fn plan<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Plan, Failure> {
     if !call.args.is(2, "metrics") {
         return Err(NO_METRICS);
     }
@@ -127,7 +127,7 @@ fn plan<C: Cells>(call: &Call<'_, '_, C>) -> Result<Plan, Failure> {
 }
 
 /// The slots that these words name, if this node has each, and each is named once.
-fn own_slots<C: Cells>(
+fn own_slots<C: ShardLocks>(
     call: &Call<'_, '_, C>,
     words: std::ops::Range<usize>,
 ) -> Result<SlotSet, Failure> {
@@ -141,7 +141,7 @@ fn own_slots<C: Cells>(
     Ok(slots)
 }
 
-fn all_own_slots<C: Cells>(call: &Call<'_, '_, C>) -> SlotSet {
+fn all_own_slots<C: ShardLocks>(call: &Call<'_, '_, C>) -> SlotSet {
     let mut slots = SlotSet::default();
     call.access.read_each(|cell| {
         cell.slots().filter(|&slot| cell.is_ours(slot)).for_each(|slot| slots.insert(slot));

@@ -19,9 +19,9 @@ use super::ops::{self, Found, New, NotStored, Stored, Terms};
 use super::options::Lifetime;
 use crate::args::LargeArg;
 use crate::output::Output;
-use crate::session::Fate;
+use crate::session::Disposition;
 use crate::shard::Key;
-use crate::shard::access::{Access, Cells};
+use crate::shard::access::{Access, ShardLocks};
 use crate::shard::content_types::OwnContentType;
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
@@ -136,17 +136,17 @@ pub fn too_many_connections() -> Refusal {
 }
 
 /// Executes one request; what becomes of its connection.
-pub fn request<C: Cells>(
+pub fn request<C: ShardLocks>(
     parts: Parts<'_>,
     access: &mut Access<'_, C>,
     (node, now): (&NodeState, Now),
     counts: &mut Counts,
     out: &mut Output,
-) -> Fate {
+) -> Disposition {
     counts.add(Counter::Requests, 1);
     let request = match Decoder::new().decode(parts.head) {
         Ok(Some(request)) => request,
-        Ok(None) => return Fate::Close,
+        Ok(None) => return Disposition::Close,
         Err(refusal) => return refused(&refusal, node, out),
     };
     if !parts.is_trusted
@@ -177,14 +177,14 @@ pub fn namespace_of(request: &Request<'_>, node: &NodeState) -> Option<Namespace
 }
 
 /// Executes a request that was checked when it was decoded; what becomes of its connection.
-pub fn plain<C: Cells>(
+pub fn plain<C: ShardLocks>(
     plain: &Plain,
     parts: Parts<'_>,
     access: &mut Access<'_, C>,
     (node, now): (&NodeState, Now),
     counts: &mut Counts,
     out: &mut Output,
-) -> Fate {
+) -> Disposition {
     counts.add(Counter::Requests, 1);
     let request = plain.request(parts.head);
     serve(&request, parts, access, (node, now), counts, out)
@@ -199,8 +199,8 @@ pub fn answer_read(
     (node, clock): (&NodeState, UnixTime),
     counts: &mut Counts,
     out: &mut Output,
-) -> Option<Fate> {
-    let fate = if plain.is_keep_alive { Fate::Open } else { Fate::Close };
+) -> Option<Disposition> {
+    let fate = if plain.is_keep_alive { Disposition::Open } else { Disposition::Close };
     let mut answer = Answer {
         node,
         fate,
@@ -225,14 +225,14 @@ pub fn answer_read(
     Some(fate)
 }
 
-fn serve<C: Cells>(
+fn serve<C: ShardLocks>(
     request: &Request<'_>,
     mut parts: Parts<'_>,
     access: &mut Access<'_, C>,
     (node, now): (&NodeState, Now),
     counts: &mut Counts,
     out: &mut Output,
-) -> Fate {
+) -> Disposition {
     let mut answer = Answer::to(request, parts.at, node, out);
     let key = Key { namespace: request.namespace, bytes: &request.key, at: parts.at };
     let body = (parts.body, parts.large.as_mut());
@@ -256,8 +256,8 @@ fn serve<C: Cells>(
 }
 
 /// Answers a request that could not be decoded.
-pub fn refused(refusal: &Refusal, node: &NodeState, out: &mut Output) -> Fate {
-    let fate = if refusal.used.is_some() { Fate::Open } else { Fate::Close };
+pub fn refused(refusal: &Refusal, node: &NodeState, out: &mut Output) -> Disposition {
+    let fate = if refusal.used.is_some() { Disposition::Open } else { Disposition::Close };
     let mut answer = Answer {
         node,
         fate,
@@ -337,7 +337,7 @@ fn is_our_name(host: &[u8], node: &NodeState) -> bool {
         || node.server_names.iter().any(|known| known.eq_ignore_ascii_case(name))
 }
 
-fn read<C: Cells>(
+fn read<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
     access: &mut Access<'_, C>,
@@ -405,7 +405,7 @@ fn content_type_of(request: &Request<'_>, answer: &mut Answer<'_>) -> Option<Own
     kept
 }
 
-fn put<C: Cells>(
+fn put<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
     (bytes, large): (&[u8], Option<&mut LargeArg>),
@@ -437,7 +437,7 @@ fn put<C: Cells>(
     }
 }
 
-fn delete<C: Cells>(
+fn delete<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
     access: &mut Access<'_, C>,

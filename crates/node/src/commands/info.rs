@@ -13,7 +13,7 @@ use super::connection::REDIS_VERSION;
 use super::keyspace::entries;
 use super::{Call, Done};
 use crate::shard::Removed;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 use crate::stats::{Calls, Counter};
 
 /// What writes a section.
@@ -31,7 +31,7 @@ impl Lines {
 }
 
 /// `INFO [section …]`
-pub(super) fn info<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     // Name, heading, whether it is there when nothing is asked for, and what writes it.
     let sections: [(&str, &str, bool, Section<C>); 12] = [
         ("server", "Server", true, server),
@@ -72,7 +72,7 @@ pub(super) fn info<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn server<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn server<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let node = call.node;
     let uptime = node.uptime(call.now).as_secs();
     lines.add("redis_version", REDIS_VERSION);
@@ -93,7 +93,7 @@ fn server<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("io_threads_active", u8::from(node.workers > 1));
 }
 
-fn clients<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn clients<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let mut watched = 0;
     call.access.read_each(|cell| watched += cell.watched());
     lines.add("connected_clients", call.node.clients.count());
@@ -131,7 +131,7 @@ fn kibibytes(bytes: u64) -> String {
     format!("{}.{:02}", bytes / 1024, bytes % 1024 * 100 / 1024)
 }
 
-fn memory<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn memory<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let (node, process) = (call.node, &call.node.process);
     let (used, limit) = (node.budget.used(), node.budget.limit());
     for (field, bytes) in [
@@ -178,7 +178,7 @@ fn memory<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn persistence<C: Cells>(_call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn persistence<C: ShardLocks>(_call: &Call<'_, '_, C>, lines: &mut Lines) {
     for (field, value) in [
         ("loading", "0"),
         ("async_loading", "0"),
@@ -205,7 +205,7 @@ fn persistence<C: Cells>(_call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn stats<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn stats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let stats = &call.node.stats;
     let mut removed = Removed::default();
     call.access.read_each(|cell| {
@@ -249,7 +249,7 @@ fn stats<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn replication<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn replication<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("role", "master");
     lines.add("connected_slaves", 0);
     lines.add("master_failover_state", "no-failover");
@@ -266,7 +266,7 @@ fn replication<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn cpu<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn cpu<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let seconds = |micros: u64| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
     lines.add("used_cpu_sys", seconds(call.node.process.cpu_system_us.load(Relaxed)));
     lines.add("used_cpu_user", seconds(call.node.process.cpu_user_us.load(Relaxed)));
@@ -275,7 +275,7 @@ fn cpu<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
 }
 
 /// Time is not measured per command, so that none pays for a reading of the clock: it is 0.
-fn commandstats<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn commandstats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     for Calls { name, calls, rejected, failed } in call.node.stats.calls() {
         lines.add(
             &format!("cmdstat_{name}"),
@@ -287,13 +287,13 @@ fn commandstats<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
 }
 
 /// Errors by the word that they begin with.
-fn errorstats<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn errorstats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     for (code, count) in call.node.stats.errors() {
         lines.add(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }
 
-fn cluster<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn cluster<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("cluster_enabled", u8::from(call.session.is_cluster_view));
     if let Some(view) = call.node.newest.get() {
         let (nodes, slots) = (NodeCounts::of(&view.map), SlotCounts::of(&view.map));
@@ -304,7 +304,7 @@ fn cluster<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-fn keyspace<C: Cells>(call: &Call<'_, '_, C>, lines: &mut Lines) {
+fn keyspace<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     for database in 0..DATABASES {
         let keys = entries(call.access, NamespaceId(database));
         if keys > 0 {

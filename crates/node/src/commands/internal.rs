@@ -15,7 +15,7 @@ use super::{Call, Done};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::session::queue::Queue;
-use crate::shard::access::{Cells, with_room};
+use crate::shard::access::{ShardLocks, with_room};
 use crate::shard::watch::Token;
 use crate::shard::{Key, content_types};
 use crate::state::NodeState;
@@ -62,7 +62,7 @@ pub(super) fn is_of_round(id: CommandId, args: Args<'_>) -> bool {
 }
 
 /// Executes one of these.
-pub(super) fn run<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"key-export" => export(call),
         b"key-import" => import(call)?,
@@ -76,7 +76,7 @@ pub(super) fn run<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `CLUSTER KEY-EXPORT key`
-fn export<C: Cells>(call: &mut Call<'_, '_, C>) {
+fn export<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     let (key, now, protocol) = (call.key(2), call.now, call.session.protocol);
     call.access.write(key.at.slot, |cell, _| {
         cell.reap(key, now);
@@ -89,7 +89,7 @@ fn export<C: Cells>(call: &mut Call<'_, '_, C>) {
 }
 
 /// `CLUSTER KEY-IMPORT key expected header value`
-fn import<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (key, now, node) = (call.key(2), call.now, call.node);
     let (expected, value) = (call.args.get(3), call.args.get(5));
     let header = Header::from_bytes(call.args.get(4)).ok().filter(Header::is_valid);
@@ -123,7 +123,7 @@ fn import<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `CLUSTER KEY-DELETE key expected`
-fn delete<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn delete<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (key, expected) = (call.key(2), call.args.get(3));
     let mut is_same = false;
     call.access.write(key.at.slot, |cell, _| {
@@ -137,7 +137,7 @@ fn delete<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `CLUSTER KEY-WATCH key`
-fn watch<C: Cells>(call: &mut Call<'_, '_, C>) {
+fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     let (key, now) = (call.key(2), call.now);
     let token = call.access.write(key.at.slot, |cell, _| {
         cell.reap(key, now);
@@ -149,7 +149,7 @@ fn watch<C: Cells>(call: &mut Call<'_, '_, C>) {
 }
 
 /// Checks each `CLUSTER KEY-GUARD key token` of a transaction whose shards are held, and ends its watch; whether no key was changed.
-pub(super) fn guards_hold<C: Cells>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
+pub(super) fn guards_hold<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     let mut is_changed = false;
     for (_, args) in
         queue.iter().filter(|(id, args)| *id == CommandId::Cluster && args.is(1, "key-guard"))

@@ -13,13 +13,13 @@ use ringhold_wire::resp::table::CommandId;
 use super::{Call, Done};
 use crate::args::Args;
 use crate::error::Failure;
-use crate::shard::access::{Cells, with_room};
+use crate::shard::access::{ShardLocks, with_room};
 use crate::shard::content_types::OwnContentType;
-use crate::shard::{Key, ShardCell};
+use crate::shard::{Key, ShardState};
 use crate::stats::Counter;
 
 /// `DEL key [key …]` and `UNLINK key [key …]`
-pub(super) fn del<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn del<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut deleted = 0;
     for idx in 1..call.args.len() {
         let (key, now) = (call.key(idx), call.now);
@@ -38,18 +38,18 @@ pub(super) fn del<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `EXISTS key [key …]`
-pub(super) fn exists<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn exists<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     count_present(call, |cell, key, now| matches!(cell.peek(key, now), Lookup::Hit(_)))
 }
 
 /// `TOUCH key [key …]`
-pub(super) fn touch<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn touch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     count_present(call, |cell, key, now| matches!(cell.lookup(key, now), Lookup::Hit(_)))
 }
 
-fn count_present<C: Cells>(
+fn count_present<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
-    is_there: impl Fn(&ShardCell, Key<'_>, Now) -> bool,
+    is_there: impl Fn(&ShardState, Key<'_>, Now) -> bool,
 ) -> Done {
     let (mut found, now) = (0, call.now);
     let asked = call.args.len() - 1;
@@ -72,7 +72,7 @@ pub(super) fn kind_name(kind: u8) -> &'static str {
 }
 
 /// `TYPE key`
-pub(super) fn kind<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn kind<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (key, now) = (call.key(1), call.now);
     let name = call.access.read(key.at.slot, |cell| match cell.peek(key, now) {
         Lookup::Hit(entry) => kind_name(entry.kind()),
@@ -83,14 +83,14 @@ pub(super) fn kind<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `RENAME key newkey`
-pub(super) fn rename<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn rename<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     call.holding(|call| call.shards_of_keys(CommandId::Rename), |call| move_entry(call, true))?;
     call.reply().ok();
     Ok(())
 }
 
 /// `RENAMENX key newkey`
-pub(super) fn renamenx<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn renamenx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let is_moved = call
         .holding(|call| call.shards_of_keys(CommandId::Rename), |call| move_entry(call, false))?;
     call.reply().integer(i64::from(is_moved));
@@ -98,7 +98,7 @@ pub(super) fn renamenx<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `COPY source destination [DB database] [REPLACE]`
-pub(super) fn copy<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn copy<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (database, may_replace) = copy_options(call.args, call.session.namespace)?;
     let target = Key { namespace: database, ..call.key(2) };
     if call.key(1).bytes == target.bytes && call.session.namespace == database {
@@ -134,7 +134,7 @@ pub(crate) fn copy_options(
 }
 
 /// Writes the entry of argument 1 to `target`, whose entry is replaced if `may_replace`; whether it did.
-fn copy_entry<C: Cells>(
+fn copy_entry<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     target: Key<'_>,
     may_replace: bool,
@@ -175,7 +175,7 @@ impl Held {
 }
 
 /// The entry of a key; `None` when there is none.
-fn content_of<C: Cells>(call: &Call<'_, '_, C>, source: Key<'_>) -> Option<Content> {
+fn content_of<C: ShardLocks>(call: &Call<'_, '_, C>, source: Key<'_>) -> Option<Content> {
     let now = call.now;
     call.access.read(source.at.slot, |cell| match cell.peek(source, now) {
         Lookup::Hit(entry) => Some(Content {
@@ -192,12 +192,15 @@ fn content_of<C: Cells>(call: &Call<'_, '_, C>, source: Key<'_>) -> Option<Conte
     })
 }
 
-fn is_present<C: Cells>(call: &Call<'_, '_, C>, key: Key<'_>) -> bool {
+fn is_present<C: ShardLocks>(call: &Call<'_, '_, C>, key: Key<'_>) -> bool {
     call.access.read(key.at.slot, |cell| matches!(cell.peek(key, call.now), Lookup::Hit(_)))
 }
 
 /// Gives the entry of argument 1 the key of argument 2, whose entry is replaced if `may_replace`; whether it did.
-fn move_entry<C: Cells>(call: &mut Call<'_, '_, C>, may_replace: bool) -> Result<bool, Failure> {
+fn move_entry<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    may_replace: bool,
+) -> Result<bool, Failure> {
     let (source, target, now) = (call.key(1), call.key(2), call.now);
     let content = content_of(call, source).ok_or(Failure::text("ERR no such key"))?;
     if !may_replace && is_present(call, target) {
@@ -215,7 +218,7 @@ fn move_entry<C: Cells>(call: &mut Call<'_, '_, C>, may_replace: bool) -> Result
 }
 
 fn write_content(
-    cell: &mut ShardCell,
+    cell: &mut ShardState,
     key: Key<'_>,
     content: &Content,
     now: Now,

@@ -17,8 +17,8 @@ use super::{Call, Done};
 use crate::error::Failure;
 use crate::glob::Pattern;
 use crate::number;
-use crate::shard::ShardCell;
-use crate::shard::access::{Access, Cells};
+use crate::shard::ShardState;
+use crate::shard::access::{Access, ShardLocks};
 
 /// The bits of a cursor below the slot.
 const FRAGMENT_BITS: u32 = 26;
@@ -71,7 +71,7 @@ impl Place {
 /// Visits the entries of `namespace` that this member answers for from `from` on, in order, until `count_max` have been visited or `is_enough`;
 /// where to go on, `None` after the last. Entries of equal hash are visited together. One shard's lock is held at a
 /// time, for a slot's part of the walk.
-pub fn walk<C: Cells>(
+pub fn walk<C: ShardLocks>(
     access: &mut Access<'_, C>,
     namespace: NamespaceId,
     from: Place,
@@ -122,7 +122,7 @@ pub fn walk<C: Cells>(
 }
 
 /// `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]`
-pub(super) fn scan<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let from = number::parse_u64(call.args.get(1)).and_then(Place::of_cursor);
     let from = from.ok_or(Failure::text("ERR invalid cursor"))?;
     let (mut pattern, mut kind) = (None, None);
@@ -186,7 +186,7 @@ impl Listing {
 }
 
 /// `KEYS pattern`
-pub(super) fn keys<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let pattern = Pattern::new(call.args.get(1))?;
     let namespace = call.session.namespace;
     // Others are to see a transaction at once, and what is asked by a node has no turns.
@@ -229,7 +229,7 @@ pub(super) fn keys<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `RANDOMKEY`: the first key from a place on that the time chooses.
-pub(super) fn randomkey<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn randomkey<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut prng = ringhold_types::prng::Prng::new(call.now.unix_micros);
     let chosen = u16::try_from(prng.below(u64::from(SLOTS))).unwrap_or(0);
     let from = Slot::new(chosen).map_or(Place::START, |slot| Place { slot, fragment: 0 });
@@ -250,10 +250,10 @@ pub(super) fn randomkey<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `DBSIZE`: expired entries that have not been reclaimed yet are counted, as in Redis.
-pub(super) fn dbsize<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn dbsize<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let namespace = call.session.namespace;
     let count = if call.access.is_touring() {
-        let in_slot = |cell: &ShardCell, slot| cell.shard().slot_stats(namespace, slot).entries;
+        let in_slot = |cell: &ShardState, slot| cell.shard().slot_stats(namespace, slot).entries;
         call.access.visited(u64::from(SLOTS));
         Slot::all().filter_map(|slot| call.access.visit(slot, |cell| in_slot(cell, slot))).sum()
     } else {
@@ -264,14 +264,14 @@ pub(super) fn dbsize<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// The entries of a namespace that this member answers for, expired ones that have not been reclaimed yet included.
-pub fn entries<C: Cells>(access: &Access<'_, C>, namespace: NamespaceId) -> u64 {
+pub fn entries<C: ShardLocks>(access: &Access<'_, C>, namespace: NamespaceId) -> u64 {
     let mut count = 0;
     access.read_each(|cell| count += cell.entries(namespace));
     count
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL` for the sixteen databases; other namespaces are not theirs to clear. The memory is always reclaimed later.
-pub(super) fn flush<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn flush<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let NamespaceId(own) = call.session.namespace;
     let is_all = call.args.is(0, "flushall");
     let namespaces = if is_all { 0..DATABASES } else { own..own + 1 };

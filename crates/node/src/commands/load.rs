@@ -15,8 +15,8 @@ use ringhold_types::time::{Duration, Now};
 use super::{Call, Done};
 use crate::error::Failure;
 use crate::load::{Amounts, MEASURES, Measure, SlotLoad, WINDOWS, add};
-use crate::shard::ShardCell;
-use crate::shard::access::{Access, Cells};
+use crate::shard::ShardState;
+use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 
 /// Slots whose cost is put into a report between two pauses: some hundredths of a millisecond.
@@ -36,7 +36,7 @@ struct Row {
 }
 
 /// By slot; `None`: requests without a key. Those that this node answers for, and those that it was asked for.
-fn rows<C: Cells>(
+fn rows<C: ShardLocks>(
     access: &Access<'_, C>,
     (node, now): (&NodeState, Now),
 ) -> BTreeMap<Option<Slot>, Row> {
@@ -61,7 +61,7 @@ fn rows<C: Cells>(
 }
 
 /// `CLUSTER SLOT-LOAD count`: [`load_text`] in a list, so that those of all nodes make one.
-pub(super) fn slot_load<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn slot_load<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     let text = load_text(call.access, (call.node, call.now), count);
     let mut reply = call.reply();
@@ -73,7 +73,7 @@ pub(super) fn slot_load<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 /// What a node tells of its load: a line with its name, and one each with a slot, its entries and their bytes, and the rates of [`Measure`]
 /// over each of [`WINDOWS`]. The first of these has the sums of all slots; the others are the `count` slots that take most processor time of those that the
 /// node has.
-pub fn load_text<C: Cells>(
+pub fn load_text<C: ShardLocks>(
     access: &Access<'_, C>,
     (node, now): (&NodeState, Now),
     count: usize,
@@ -116,13 +116,13 @@ fn line(
 }
 
 /// What this node tells of its load to who decides where slots go. `pause` is called again and again while no lock is held: there are thousands of slots.
-pub fn load_report<C: Cells>(
+pub fn load_report<C: ShardLocks>(
     access: &Access<'_, C>,
     (node, now): (&NodeState, Now),
     mut pause: impl FnMut(),
 ) -> LoadReport {
     let (mut ours, mut slots) = (SlotSet::default(), BTreeMap::new());
-    let read = |cell: &ShardCell| {
+    let read = |cell: &ShardState| {
         let shard = cell.shard();
         let is_used = |it: &NamespaceId| shard.space_stats(*it).entries > 0;
         let namespaces: Vec<_> = shard.namespaces().filter(is_used).collect();
@@ -169,7 +169,7 @@ fn cost_of(rates: &Amounts) -> Cost {
 }
 
 /// `CLUSTER LOAD-REPORT`: which member this is and [`load_report`], as nodes write it to each other, in a list.
-pub(super) fn report<C: Cells>(call: &mut Call<'_, '_, C>) {
+pub(super) fn report<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     let me = call.node.newest.get().map(|view| view.me).unwrap_or_default();
     let mut bytes = me.to_bytes();
     load_report(call.access, (call.node, call.now), || {}).encode(&mut bytes);
@@ -180,7 +180,7 @@ pub(super) fn report<C: Cells>(call: &mut Call<'_, '_, C>) {
 
 /// `CLUSTER HOT-KEYS count`: the keys that are asked for most, and those with most bytes, a list for each: the node, `requests` or `bytes`, the
 /// namespace, the key, how many a second, and by how much that may be too low.
-pub(super) fn hot_keys<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn hot_keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     let hot = call.node.load.hot_keys(call.now.instant, count);
     let namespaces = call.node.namespaces.all();
@@ -214,7 +214,7 @@ pub(super) fn whole(amount: f64) -> i64 {
 const FIELDS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
 
 /// `CLUSTER SLOT-STATS SLOTSRANGE first last`, or `ORDERBY metric [LIMIT count] [ASC|DESC]`, of the slots that this node has.
-pub(super) fn slot_stats<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn slot_stats<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let told = |row: Row| -> [i64; FIELDS.len()] {
         let total = |measure: Measure| row.load.map_or(0.0, |load| load.total[measure as usize]);
         [

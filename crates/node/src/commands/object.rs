@@ -6,7 +6,7 @@ use ringhold_wire::resp::table::CommandId;
 use super::{Call, Done};
 use crate::error::Failure;
 use crate::number;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 
 /// The longest string that Redis keeps in one piece with its header, in bytes.
 const EMBEDDED_LEN_MAX: usize = 44;
@@ -17,7 +17,7 @@ const NO_IDLE_TIME: Failure = Failure::text(
 );
 
 /// `OBJECT ENCODING | FREQ | IDLETIME | REFCOUNT key`, `OBJECT HELP`
-pub(super) fn object<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn object<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"encoding" => match look(call, encoding) {
@@ -36,7 +36,7 @@ pub(super) fn object<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `MEMORY USAGE key [SAMPLES count]`, `MEMORY HELP`
-pub(super) fn memory<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn memory<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if !call.args.is(1, "usage") {
         super::command::help(call, CommandId::Memory);
         return Ok(());
@@ -53,7 +53,10 @@ pub(super) fn memory<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// What `look` sees of the entry of argument 2, which is no use of it.
-fn look<C: Cells, R>(call: &Call<'_, '_, C>, look: impl FnOnce(&EntryRef<'_>) -> R) -> Option<R> {
+fn look<C: ShardLocks, R>(
+    call: &Call<'_, '_, C>,
+    look: impl FnOnce(&EntryRef<'_>) -> R,
+) -> Option<R> {
     let (key, now) = (call.key(2), call.now);
     call.access.read(key.at.slot, |cell| match cell.peek(key, now) {
         Lookup::Hit(entry) => Some(look(&entry)),
@@ -61,7 +64,7 @@ fn look<C: Cells, R>(call: &Call<'_, '_, C>, look: impl FnOnce(&EntryRef<'_>) ->
     })
 }
 
-fn integer<C: Cells>(call: &mut Call<'_, '_, C>, of: impl FnOnce(&EntryRef<'_>) -> i64) {
+fn integer<C: ShardLocks>(call: &mut Call<'_, '_, C>, of: impl FnOnce(&EntryRef<'_>) -> i64) {
     match look(call, of) {
         Some(number) => call.reply().integer(number),
         None => call.reply().null(),

@@ -9,7 +9,7 @@ use super::strings::put_as;
 use crate::args::LargeArg;
 use crate::number;
 use crate::shard::Key;
-use crate::shard::access::{Access, Cells, with_room};
+use crate::shard::access::{Access, ShardLocks, with_room};
 use crate::shard::content_types::OwnContentType;
 
 /// How long an entry lives that is written.
@@ -72,7 +72,7 @@ pub(super) struct Stored {
 /// # Errors
 ///
 /// [`UpdateError`]: there is no room for it.
-pub(super) fn put<C: Cells>(
+pub(super) fn put<C: ShardLocks>(
     access: &mut Access<'_, C>,
     (key, now): (Key<'_>, Now),
     new: New<'_>,
@@ -131,7 +131,7 @@ pub(super) struct Found {
 /// # Errors
 ///
 /// [`UpdateError`]
-pub(super) fn delete<C: Cells>(
+pub(super) fn delete<C: ShardLocks>(
     access: &mut Access<'_, C>,
     (key, now): (Key<'_>, Now),
     holds: impl Fn(Option<Version>) -> bool,
@@ -172,7 +172,7 @@ pub(super) enum NotAdded {
 /// # Errors
 ///
 /// [`UpdateError`]: there is no room for it.
-pub(super) fn add<C: Cells>(
+pub(super) fn add<C: ShardLocks>(
     access: &mut Access<'_, C>,
     (key, now): (Key<'_>, Now),
     addition: Addition,

@@ -6,7 +6,7 @@ use ringhold_types::time::{Duration, UnixTime};
 
 use super::Call;
 use crate::error::Failure;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 
 /// The latest time that an entry can end at, in milliseconds since 1970: in November 2059, since the store keeps
 /// deadlines in 40 bits from 2025 on. What a client sets beyond it ends then.
@@ -88,7 +88,7 @@ pub(super) struct ExpiryOption {
     pub base: Base,
 }
 
-impl<C: Cells> Call<'_, '_, C> {
+impl<C: ShardLocks> Call<'_, '_, C> {
     /// What a positive time to live, or a time since 1970, makes of a key; `command` is named in the error.
     pub(super) fn lifetime(
         &self,

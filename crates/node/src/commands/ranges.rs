@@ -18,16 +18,16 @@ use super::{Call, Done};
 use crate::args::LargeArg;
 use crate::error::Failure;
 use crate::number;
-use crate::shard::access::{Access, Cells, with_room};
+use crate::shard::access::{Access, ShardLocks, with_room};
 use crate::shard::content_types::OwnContentType;
-use crate::shard::{Key, ShardCell};
+use crate::shard::{Key, ShardState};
 use crate::stats::Counter;
 
 /// Up to this length, in bytes, a new value is put together in a buffer.
 const BUFFERED_LEN_MAX: usize = 16 * 1024;
 
 /// `STRLEN key`
-pub(super) fn strlen<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn strlen<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (key, now) = (call.key(1), call.now);
     let len = call.access.read(key.at.slot, |cell| match cell.peek(key, now) {
         Lookup::Hit(entry) => Some(entry.value().len()),
@@ -39,7 +39,7 @@ pub(super) fn strlen<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `GETRANGE key start end`: both ends belong to it, negative ones count from the end.
-pub(super) fn getrange<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn getrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (key, now, protocol) = (call.key(1), call.now, call.session.protocol);
     let (start, end) = (call.integer(2)?, call.integer(3)?);
     let out = &mut *call.out;
@@ -80,7 +80,7 @@ fn range(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
 }
 
 /// `APPEND key value`
-pub(super) fn append<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn append<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let new = added(call, 2)?;
     let len = compose(call, |old| vec![Part::Old(0, old), new])?;
     call.reply().integer(i64::try_from(len).unwrap_or(i64::MAX));
@@ -88,7 +88,7 @@ pub(super) fn append<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `SETRANGE key offset value`
-pub(super) fn setrange<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn setrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let offset = number::parse_i64(call.args.get(2)).ok_or(Failure::NOT_INTEGER)?;
     let offset =
         usize::try_from(offset).map_err(|_| Failure::text("ERR offset is out of range"))?;
@@ -149,7 +149,7 @@ impl<'a> Part<'a> {
 }
 
 /// What argument `idx` adds to a value.
-fn added<'a, C: Cells>(call: &Call<'a, '_, C>, idx: usize) -> Result<Part<'a>, Failure> {
+fn added<'a, C: ShardLocks>(call: &Call<'a, '_, C>, idx: usize) -> Result<Part<'a>, Failure> {
     Part::sent(call.args.get(idx), call.large.first()).map_err(failure_of)
 }
 
@@ -190,7 +190,7 @@ impl Old {
 
 /// Replaces the value of argument 1 by parts, which `parts` names for the length of the old one; its time to live
 /// stays. The new length.
-fn compose<'p, C: Cells>(
+fn compose<'p, C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     parts: impl Fn(usize) -> Vec<Part<'p>>,
 ) -> Result<usize, Failure> {
@@ -213,7 +213,7 @@ fn compose<'p, C: Cells>(
 /// # Errors
 ///
 /// [`UpdateError`]; what was there stays.
-pub(super) fn rewrite<'p, C: Cells>(
+pub(super) fn rewrite<'p, C: ShardLocks>(
     access: &mut Access<'_, C>,
     key: Key<'_>,
     now: Now,
@@ -267,7 +267,7 @@ pub(super) fn rewrite<'p, C: Cells>(
 }
 
 fn write_parts(
-    cell: &mut ShardCell,
+    cell: &mut ShardState,
     key: Key<'_>,
     now: Now,
     (old, parts, len): (&Old, &[Part<'_>], usize),

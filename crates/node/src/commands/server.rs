@@ -9,10 +9,10 @@ use super::{Call, Done};
 use crate::error::Failure;
 use crate::number;
 use crate::session::resp::Wait;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 
 /// `TIME`: seconds since 1970, and microseconds of the present one.
-pub(super) fn time<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn time<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let micros = call.now.unix_micros;
     let mut reply = call.reply();
     reply.array(2);
@@ -22,7 +22,7 @@ pub(super) fn time<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `ROLE`: any node takes writes of any key, so each is a primary to its clients.
-pub(super) fn role<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn role<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut reply = call.reply();
     reply.array(3);
     reply.bulk(b"master");
@@ -34,7 +34,7 @@ pub(super) fn role<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 /// `WAIT replicas timeout`: a write is acknowledged when every in-sync copy has it, so that nothing is to be waited for if
 /// there are so many; who asks for more waits for as long as it said, for ever with 0. Not in a transaction, whose shards are
 /// held.
-pub(super) fn wait<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn wait<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let replicas = call.integer(1)?;
     let millis = number::parse_i64(call.args.get(2)).ok_or(Failure::BAD_TIMEOUT)?;
     let millis = u64::try_from(millis).map_err(|_| Failure::NEGATIVE_TIMEOUT)?;

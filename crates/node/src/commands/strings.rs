@@ -17,8 +17,8 @@ use super::{Call, Done};
 use crate::args::LargeArg;
 use crate::error::Failure;
 use crate::output::Output;
-use crate::shard::access::{Cells, with_room};
-use crate::shard::{Key, ShardCell};
+use crate::shard::access::{ShardLocks, with_room};
+use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
@@ -76,7 +76,7 @@ pub(crate) fn answer_get(lookup: Lookup<'_>, protocol: Protocol, out: &mut Outpu
 }
 
 /// Appends the value of `key`, or null.
-fn read<C: Cells>(call: &mut Call<'_, '_, C>, key: Key<'_>) {
+fn read<C: ShardLocks>(call: &mut Call<'_, '_, C>, key: Key<'_>) {
     let protocol = call.session.protocol;
     read_as(call, key, |_, lookup, out| answer_get(lookup, protocol, out));
 }
@@ -84,10 +84,10 @@ fn read<C: Cells>(call: &mut Call<'_, '_, C>, key: Key<'_>) {
 /// Appends what `answer` makes of what `key` has in its cell, and counts whether that was a value. `None`, and nothing appended: the entry's time is over;
 /// then it is null.
 #[inline]
-pub(super) fn read_as<C: Cells>(
+pub(super) fn read_as<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     key: Key<'_>,
-    answer: impl FnOnce(&ShardCell, Lookup<'_>, &mut Output) -> Option<bool>,
+    answer: impl FnOnce(&ShardState, Lookup<'_>, &mut Output) -> Option<bool>,
 ) {
     let now = call.now;
     let out = &mut *call.out;
@@ -106,11 +106,11 @@ pub(super) fn read_as<C: Cells>(
 
 /// `SET key value`, nothing else, of a client in no transaction; the cell is the key's.
 #[inline]
-pub(crate) fn set_plain<C: Cells>(
+pub(crate) fn set_plain<C: ShardLocks>(
     key: Key<'_>,
     value: &[u8],
     probe: Probe,
-    (cell, cells, node, now): (&mut ShardCell, &C, &NodeState, Now),
+    (cell, cells, node, now): (&mut ShardState, &C, &NodeState, Now),
     counts: &mut Counts,
     out: &mut Output,
 ) {
@@ -134,14 +134,14 @@ pub(crate) fn set_plain<C: Cells>(
 }
 
 /// `GET key`
-pub(super) fn get<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let key = call.key(1);
     read(call, key);
     Ok(())
 }
 
 /// `MGET key [key …]`
-pub(super) fn mget<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn mget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let count = call.args.len() - 1;
     let start = call.out.bytes.len();
     call.reply().array(count);
@@ -157,7 +157,7 @@ pub(super) fn mget<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `SET key value [NX | XX | IFEQ value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
-pub(super) fn set<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if call.args.len() == 3 {
         store(call, 2, SetOptions::PLAIN)?;
         call.reply().ok();
@@ -173,7 +173,7 @@ pub(super) fn set<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn set_options<C: Cells>(call: &Call<'_, '_, C>) -> Result<SetOptions, Failure> {
+fn set_options<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<SetOptions, Failure> {
     let (mut options, mut time) = (SetOptions::PLAIN, None);
     let mut idx = 3;
     while idx < call.args.len() {
@@ -204,7 +204,7 @@ fn set_options<C: Cells>(call: &Call<'_, '_, C>) -> Result<SetOptions, Failure> 
 }
 
 /// `SETEX key seconds value`, `PSETEX key milliseconds value`
-pub(super) fn setex<C: Cells>(command: &str, call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn setex<C: ShardLocks>(command: &str, call: &mut Call<'_, '_, C>) -> Done {
     let unit = if command.starts_with('p') { Unit::Millis } else { Unit::Seconds };
     let lifetime = call.lifetime(ExpiryOption { idx: 2, unit, base: Base::Now }, command)?;
     store(call, 3, SetOptions { lifetime, ..SetOptions::PLAIN })?;
@@ -213,7 +213,7 @@ pub(super) fn setex<C: Cells>(command: &str, call: &mut Call<'_, '_, C>) -> Done
 }
 
 /// `SETNX key value`
-pub(super) fn setnx<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn setnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let is_written =
         store(call, 2, SetOptions { condition: Condition::IfAbsent, ..SetOptions::PLAIN })?;
     call.reply().integer(i64::from(is_written));
@@ -221,14 +221,14 @@ pub(super) fn setnx<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `GETSET key value`
-pub(super) fn getset<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn getset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     store(call, 2, SetOptions { is_old_wanted: true, ..SetOptions::PLAIN })?;
     Ok(())
 }
 
 /// Writes argument `value_idx` to the key that is argument 1, if the condition holds; whether it did. Appends the
 /// old value when it is wanted.
-fn store<C: Cells>(
+fn store<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     value_idx: usize,
     options: SetOptions,
@@ -279,7 +279,7 @@ fn store<C: Cells>(
 }
 
 /// Fails when there was no room for an argument that came as a large value.
-fn check_received<C: Cells>(call: &Call<'_, '_, C>) -> Done {
+fn check_received<C: ShardLocks>(call: &Call<'_, '_, C>) -> Done {
     call.large.iter().find_map(|large| large.refusal).map_or(Ok(()), |error| Err(error.into()))
 }
 
@@ -321,7 +321,7 @@ pub(super) fn put_as<'v>(
 }
 
 /// `MSET key value [key value …]`: seen by others at once.
-pub(super) fn mset<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn mset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     check_pairs(call, "mset")?;
     check_received(call)?;
     call.holding(|call| call.shards_of_keys(CommandId::MSet), put_pairs)?;
@@ -330,7 +330,7 @@ pub(super) fn mset<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `MSETNX key value [key value …]`
-pub(super) fn msetnx<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn msetnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     check_pairs(call, "msetnx")?;
     check_received(call)?;
     let is_done = call.holding(
@@ -348,7 +348,7 @@ pub(super) fn msetnx<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-fn check_pairs<C: Cells>(call: &Call<'_, '_, C>, name: &str) -> Done {
+fn check_pairs<C: ShardLocks>(call: &Call<'_, '_, C>, name: &str) -> Done {
     if call.args.len().is_multiple_of(2) {
         return Err(Failure::owned(format!("ERR wrong number of arguments for '{name}' command")));
     }
@@ -356,7 +356,7 @@ fn check_pairs<C: Cells>(call: &Call<'_, '_, C>, name: &str) -> Done {
 }
 
 /// Writes all pairs. One that finds no room ends it: what was written until then stays, and the answer says so.
-fn put_pairs<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+fn put_pairs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let now = call.now;
     let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
     let pairs = (call.args.len() - 1) / 2;
@@ -386,7 +386,7 @@ fn put_pairs<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
-pub(super) fn getex<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn getex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if call.args.len() == 2 {
         return get(call);
     }
@@ -424,12 +424,12 @@ pub(super) fn getex<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `GETDEL key`
-pub(super) fn getdel<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn getdel<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     take(call, |_, _| Decision::Delete)
 }
 
 /// Answers the value of argument 1 and does with the entry what `decide` says, given the clock of its slot.
-fn take<C: Cells>(
+fn take<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     mut decide: impl FnMut(&EntryRef<'_>, UnixTime) -> Decision<'static>,
 ) -> Done {
@@ -461,7 +461,7 @@ fn take<C: Cells>(
 }
 
 /// `DELIFEQ key value`, as in Valkey 9.
-pub(super) fn delifeq<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn delifeq<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (key, now, expected) = (call.key(1), call.now, call.args.get(2));
     let outcome = call.access.write(key.at.slot, |cell, _| {
         cell.update(key, now, |old| match old {

@@ -11,11 +11,11 @@ use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::session::queue::Queue;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
 use crate::shard::Key;
-use crate::shard::access::{Access, Cells};
+use crate::shard::access::{Access, ShardLocks};
 use crate::stats::CallId;
 
 /// `MULTI`
-pub(super) fn multi<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn multi<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if call.session.queue.is_some() {
         return Err(Failure::text("ERR MULTI calls can not be nested"));
     }
@@ -25,7 +25,7 @@ pub(super) fn multi<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// Keeps a command for `EXEC`.
-pub(super) fn queue<C: Cells>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn queue<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done {
     let args = call.args;
     call.check_kept(call.session.queue.as_ref().map_or(0, |queue| queue.held_len()))?;
     let Some(queue) = &mut call.session.queue else { return Ok(()) };
@@ -38,7 +38,7 @@ pub(super) fn queue<C: Cells>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done
 }
 
 /// `DISCARD`
-pub(super) fn discard<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn discard<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if call.session.queue.take().is_none() {
         return Err(Failure::text("ERR DISCARD without MULTI"));
     }
@@ -48,7 +48,7 @@ pub(super) fn discard<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `WATCH key [key …]`
-pub(super) fn watch<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if call.session.queue.is_some() {
         return Err(Failure::text("ERR WATCH inside MULTI is not allowed"));
     }
@@ -80,14 +80,14 @@ pub(super) fn watch<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `UNWATCH`
-pub(super) fn unwatch<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn unwatch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     forget_watched(call.session, call.access);
     call.reply().ok();
     Ok(())
 }
 
 /// Ends the watching of every key of a session; to be called before a session with watched keys is dropped.
-pub fn forget_watched<C: Cells>(session: &mut RespSession, access: &mut Access<'_, C>) {
+pub fn forget_watched<C: ShardLocks>(session: &mut RespSession, access: &mut Access<'_, C>) {
     for ((namespace, _), watched) in std::mem::take(&mut session.watched) {
         if !watched.is_detached {
             access.write(watched.at.slot, |cell, _| cell.unwatch(namespace, watched.at));
@@ -97,7 +97,7 @@ pub fn forget_watched<C: Cells>(session: &mut RespSession, access: &mut Access<'
 }
 
 /// Takes the watched keys from a session whose transaction is executed in rounds: its guards end the watches.
-pub(crate) fn detach_watched<C: Cells>(
+pub(crate) fn detach_watched<C: ShardLocks>(
     session: &mut RespSession,
     access: &mut Access<'_, C>,
     now: Now,
@@ -110,7 +110,7 @@ pub(crate) fn detach_watched<C: Cells>(
 }
 
 /// `EXEC`
-pub(super) fn exec<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if !call.may_exceed && call.node.held.is_spent() {
         return Err(Failure::NO_ROOM);
     }
@@ -130,7 +130,7 @@ pub(super) fn exec<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// Ends the transaction, if one is open, because its `EXEC` is refused for `why`; what that is answered.
-pub(super) fn abort<C: Cells>(call: &mut Call<'_, '_, C>, Failure(why): &Failure) -> Failure {
+pub(super) fn abort<C: ShardLocks>(call: &mut Call<'_, '_, C>, Failure(why): &Failure) -> Failure {
     call.session.queue = None;
     forget_watched(call.session, call.access);
     let why = why.strip_prefix("ERR ").unwrap_or(why);
@@ -138,7 +138,7 @@ pub(super) fn abort<C: Cells>(call: &mut Call<'_, '_, C>, Failure(why): &Failure
 }
 
 /// The shards of all keys of a transaction, the watched ones included; all shards when a command walks over them.
-fn shards_of<C: Cells>(queue: &Queue, call: &Call<'_, '_, C>) -> Vec<usize> {
+fn shards_of<C: ShardLocks>(queue: &Queue, call: &Call<'_, '_, C>) -> Vec<usize> {
     let cells = call.access.cells();
     let mut shards: Vec<usize> =
         call.session.watched.values().map(|watched| cells.shard_of(watched.at.slot)).collect();
@@ -178,7 +178,7 @@ const fn walks_over_all(id: CommandId) -> bool {
 }
 
 /// Executes the queue while its shards are held; false, and nothing done, when a watched key was changed.
-fn execute<C: Cells>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
+fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     let now = call.now;
     let mut is_changed = !internal::guards_hold(queue, call);
     for ((namespace, _), watched) in &call.session.watched {

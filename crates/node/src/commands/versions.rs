@@ -13,7 +13,7 @@ use super::options::{ExpiryOption, Lifetime};
 use super::strings::{bulk_of, read_as};
 use super::{Call, Done};
 use crate::error::Failure;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 use crate::shard::content_types::ABSENT;
 
 /// The version that a write names is not the entry's.
@@ -24,7 +24,7 @@ const ENDLESS: Failure = Failure::text("ERR STALEFOR needs a time to live to beg
 
 /// `EXGET key [WITHTTL]`: the value and its version; with `WITHTTL` also the milliseconds until it is over or stale, below 1 since it is stale, null if that is never. Where an entry only remembers
 /// that there is no value there is none.
-pub(super) fn exget<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn exget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let is_ttl_wanted = match call.args.len() {
         2 => false,
         3 if call.args.is(2, "withttl") => true,
@@ -78,7 +78,7 @@ impl Condition {
     }
 
     /// Answers a write that was not done since the entry had the version `before`.
-    fn refuse<C: Cells>(self, before: Option<Version>, call: &mut Call<'_, '_, C>) -> Done {
+    fn refuse<C: ShardLocks>(self, before: Option<Version>, call: &mut Call<'_, '_, C>) -> Done {
         if self.is_there.is_some_and(|is_there| before.is_some() != is_there) {
             call.reply().null();
             return Ok(());
@@ -99,7 +99,7 @@ struct Options {
 }
 
 impl Options {
-    fn parse<C: Cells>(call: &Call<'_, '_, C>, command: &str) -> Result<Self, Failure> {
+    fn parse<C: ShardLocks>(call: &Call<'_, '_, C>, command: &str) -> Result<Self, Failure> {
         let mut options = Self::default();
         let mut idx = 3;
         while idx < call.args.len() {
@@ -135,7 +135,7 @@ impl Options {
     }
 
     /// How long an entry lives that is made, or one that is there and does not keep its end.
-    fn terms<C: Cells>(
+    fn terms<C: ShardLocks>(
         &self,
         call: &Call<'_, '_, C>,
         otherwise: Lifetime,
@@ -149,7 +149,7 @@ impl Options {
 
 /// `EXSET key value [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [STALEFOR ms] [WITHVERSION]`: null when `NX` or `XX` does not hold. A key that is not there has no version to compare: with
 /// `XX` it is not written.
-pub(super) fn exset<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn exset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let options = Options::parse(call, "exset")?;
     let Options { condition, is_end_kept, stale_for, .. } = options;
     if options.first.is_some() || is_end_kept && (options.time.is_some() || stale_for.is_some()) {
@@ -175,7 +175,7 @@ pub(super) fn exset<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 /// `EXCAD key version`: 1 when the key was deleted, 0 when it has another version, -1 when it is not there.
-pub(super) fn excad<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn excad<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let version = call.version(2)?;
     let (key, now) = (call.key(1), call.now);
     let found = ops::delete(call.access, (key, now), |before| before == Some(version))?;
@@ -186,7 +186,7 @@ pub(super) fn excad<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
 
 /// `EXINCRBY key increment [DEF first] [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms] [KEEPTTL] [WITHVERSION]`: a missing counter becomes `first`, to which nothing is added, or the increment. Without `KEEPTTL` the time to live is
 /// that of this command, also when there was another; with it, that is only for a counter which begins.
-pub(super) fn exincrby<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
+pub(super) fn exincrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let by = call.integer(2)?;
     let options = Options::parse(call, "exincrby")?;
     let Options { condition, is_end_kept, .. } = options;
@@ -214,7 +214,7 @@ pub(super) fn exincrby<C: Cells>(call: &mut Call<'_, '_, C>) -> Done {
     }
 }
 
-impl<C: Cells> Call<'_, '_, C> {
+impl<C: ShardLocks> Call<'_, '_, C> {
     /// Argument `idx` as a version.
     fn version(&self, idx: usize) -> Result<Version, Failure> {
         let version = self.integer(idx).ok().and_then(|version| u64::try_from(version).ok());

@@ -9,7 +9,7 @@ use ringhold_wire::resp::decode::{DecodeError, Decoded, Limits};
 use ringhold_wire::resp::inline::words;
 use ringhold_wire::resp::table::{CommandId, find};
 
-use super::{READ_LEN, Request, SHARED_LEFTOVER_MAX, Turn, What};
+use super::{READ_LEN, Request, RequestBatch, RequestKind, SHARED_LEFTOVER_MAX};
 use crate::commands::http;
 use crate::limits::COMMAND_LEN_MAX;
 use crate::session::http::HttpSession;
@@ -18,7 +18,7 @@ use crate::state::NodeState;
 
 /// Decodes the commands in `turn.input[bytes]`; where the first undecoded byte is.
 pub(super) fn decode_resp(
-    turn: &mut Turn,
+    turn: &mut RequestBatch,
     node: &NodeState,
     session: &mut RespSession,
     limits: Limits,
@@ -49,7 +49,7 @@ pub(super) fn decode_resp(
             Ok(Decoded::Inline { line, used }) => {
                 let line = &turn.input[at + line.start..at + line.end];
                 if let Err(error) = words(line, &mut turn.inline, &mut turn.ranges) {
-                    turn.requests.push(Request::new(at, What::RespBroken(error)));
+                    turn.requests.push(Request::new(at, RequestKind::RespBroken(error)));
                     return end;
                 }
                 let args = first..turn.ranges.len();
@@ -60,21 +60,21 @@ pub(super) fn decode_resp(
                 }
             }
             Ok(Decoded::Incomplete) if end - at > COMMAND_LEN_MAX => {
-                let what = What::RespBroken(DecodeError::CommandTooLong);
+                let what = RequestKind::RespBroken(DecodeError::CommandTooLong);
                 turn.requests.push(Request::new(at, what));
                 return end;
             }
             Ok(Decoded::Incomplete) => {
                 let len_max = turn.value_len_max.max(SHARED_LEFTOVER_MAX);
                 if session.awaits_too_much(&turn.input[at..end], len_max) {
-                    let what = What::RespBroken(DecodeError::BadArgLen);
+                    let what = RequestKind::RespBroken(DecodeError::BadArgLen);
                     turn.requests.push(Request::new(at, what));
                     return end;
                 }
                 break;
             }
             Err(error) => {
-                turn.requests.push(Request::new(at, What::RespBroken(error)));
+                turn.requests.push(Request::new(at, RequestKind::RespBroken(error)));
                 return end;
             }
         }
@@ -85,13 +85,13 @@ pub(super) fn decode_resp(
 /// Decodes the commands that `bytes` of the input begin with as long as they repeat one before them; where the next byte is.
 /// Only commands with a key are remembered ([`push_resp`]), so each has one here.
 fn decode_repeated(
-    turn: &mut Turn,
+    turn: &mut RequestBatch,
     node: &NodeState,
     session: &RespSession,
     limits: Limits,
     bytes: Range<usize>,
 ) -> usize {
-    let Turn { input, ranges, requests, .. } = turn;
+    let RequestBatch { input, ranges, requests, .. } = turn;
     let input = &input[..bytes.end];
     let namespace = session.namespace;
     let (mut at, mut first) = (bytes.start, ranges.len());
@@ -99,7 +99,8 @@ fn decode_repeated(
         let args = first..ranges.len();
         let key = key_hash(node, &input[ranges[args.start + 1].clone()]);
         first = args.end;
-        let what = What::Resp { args, command: Some(command), key, namespace, is_inline: false };
+        let what =
+            RequestKind::Resp { args, command: Some(command), key, namespace, is_inline: false };
         requests.push(Request::new(at, what));
         at = next;
     }
@@ -107,13 +108,13 @@ fn decode_repeated(
 }
 
 /// Whether a request was added to the first `before` on whose outcome it depends what may come next.
-fn is_login(turn: &Turn, before: usize) -> bool {
+fn is_login(turn: &RequestBatch, before: usize) -> bool {
     turn.requests[before..].last().is_some_and(Request::may_authenticate)
 }
 
 /// Adds a command that begins at `start`; one without words is none.
 fn push_resp(
-    turn: &mut Turn,
+    turn: &mut RequestBatch,
     node: &NodeState,
     session: &mut RespSession,
     start: usize,
@@ -129,7 +130,8 @@ fn push_resp(
         key = key_hash(node, &turn.input[word.clone()]);
         session.repeat.remember(&turn.input, start, &turn.ranges[args.clone()], command);
     }
-    let what = What::Resp { args, command, key, namespace: session.namespace, is_inline: false };
+    let what =
+        RequestKind::Resp { args, command, key, namespace: session.namespace, is_inline: false };
     turn.requests.push(Request::new(start, what));
 }
 
@@ -147,7 +149,7 @@ fn key_hash(node: &NodeState, key: &[u8]) -> Option<KeyHash> {
 
 /// Adds a command whose words stand among the inline ones; one without words is none.
 fn push_inline(
-    turn: &mut Turn,
+    turn: &mut RequestBatch,
     node: &NodeState,
     session: &RespSession,
     start: usize,
@@ -155,15 +157,20 @@ fn push_inline(
 ) {
     let Some(name) = turn.ranges.get(args.start) else { return };
     let command = find(&turn.inline[name.clone()]).filter(|id| !node.disabled_commands.has(*id));
-    let what =
-        What::Resp { args, command, key: None, namespace: session.namespace, is_inline: true };
+    let what = RequestKind::Resp {
+        args,
+        command,
+        key: None,
+        namespace: session.namespace,
+        is_inline: true,
+    };
     turn.requests.push(Request::new(start, what));
 }
 
 /// Decodes the requests in `bytes` of the input; where the first undecoded byte is. The body of the first one may be
 /// apart: in the store's pages already.
 pub(super) fn decode_http(
-    turn: &mut Turn,
+    turn: &mut RequestBatch,
     node: &NodeState,
     session: &mut HttpSession,
     bytes: Range<usize>,
@@ -183,7 +190,7 @@ pub(super) fn decode_http(
                 if request.body_len > turn.value_len_max {
                     let is_head = request.method == Method::Head;
                     let refusal = Refusal { is_head, ..http::too_large() };
-                    turn.requests.push(Request::new(at, What::HttpRefused(refusal)));
+                    turn.requests.push(Request::new(at, RequestKind::HttpRefused(refusal)));
                     return end;
                 }
                 let is_apart = std::mem::take(&mut is_body_apart);
@@ -191,7 +198,7 @@ pub(super) fn decode_http(
                 let body = head.end..head.end + body_len;
                 if body.end > end {
                     if request.is_continue_expected && !session.is_continued {
-                        turn.requests.push(Request::new(at, What::HttpContinue));
+                        turn.requests.push(Request::new(at, RequestKind::HttpContinue));
                     }
                     break;
                 }
@@ -209,11 +216,11 @@ pub(super) fn decode_http(
                 }
                 let start = head.start;
                 let is_keep_alive = request.is_keep_alive;
-                let what = What::Http { head, body, key, plain, is_keep_alive, is_let_in };
+                let what = RequestKind::Http { head, body, key, plain, is_keep_alive, is_let_in };
                 turn.requests.push(Request::new(start, what));
             }
             Err(refusal) if refusal.is_for_control => {
-                turn.requests.push(Request::new(at, What::HandOver));
+                turn.requests.push(Request::new(at, RequestKind::HandOver));
                 return end;
             }
             Err(refusal) => match push_refused(turn, refusal, at..end) {
@@ -231,7 +238,7 @@ const CLOSE: &[u8] = b"Connection: close\r\n";
 /// Has the last request of a read be the last of its connection, as if its client had asked for that, wherever it is
 /// executed. `first` is the first request of the read; where the input ends now.
 pub(super) fn end_with_last(
-    turn: &mut Turn,
+    turn: &mut RequestBatch,
     node: &NodeState,
     session: &mut HttpSession,
     first: usize,
@@ -239,7 +246,9 @@ pub(super) fn end_with_last(
 ) -> usize {
     let end = turn.input_len;
     let last = turn.requests[first..].last().cloned();
-    let Some(Request { start, what: What::Http { head, .. }, .. }) = &last else { return end };
+    let Some(Request { start, what: RequestKind::Http { head, .. }, .. }) = &last else {
+        return end;
+    };
     let line_end = turn.input[head.clone()].iter().position(|&byte| byte == b'\n');
     let Some(at) = line_end.map(|line_end| head.start + line_end + 1) else { return end };
     let new_end = end + CLOSE.len();
@@ -253,7 +262,7 @@ pub(super) fn end_with_last(
     let is_only = before == first;
     let decoded = decode_http(turn, node, session, *start..new_end, is_body_apart && is_only);
     if decoded == new_end
-        && matches!(turn.requests.last(), Some(Request { what: What::Http { .. }, .. }))
+        && matches!(turn.requests.last(), Some(Request { what: RequestKind::Http { .. }, .. }))
     {
         turn.input_len = new_end;
         return new_end;
@@ -270,7 +279,7 @@ pub(super) fn end_with_last(
 /// begins.
 #[inline]
 fn repeated(
-    turn: &mut Turn,
+    turn: &mut RequestBatch,
     node: &NodeState,
     session: &mut HttpSession,
     bytes: Range<usize>,
@@ -284,13 +293,13 @@ fn repeated(
     let next = head.end;
     // Only who was let in has had one remembered.
     let (is_keep_alive, is_let_in) = (true, true);
-    let what = What::Http { head, body: next..next, key, plain, is_keep_alive, is_let_in };
+    let what = RequestKind::Http { head, body: next..next, key, plain, is_keep_alive, is_let_in };
     turn.requests.push(Request::new(start, what));
     Some(next)
 }
 
 /// Adds a refused request that `bytes` begin with; where the next one begins, `None` when its body is waited for.
-fn push_refused(turn: &mut Turn, refusal: Refusal, bytes: Range<usize>) -> Option<usize> {
+fn push_refused(turn: &mut RequestBatch, refusal: Refusal, bytes: Range<usize>) -> Option<usize> {
     let Range { start, end } = bytes;
     let next = refusal.used.and_then(|used| start.checked_add(used));
     let is_awaited = next.is_some_and(|next| next > end && next - start <= READ_LEN)
@@ -303,6 +312,6 @@ fn push_refused(turn: &mut Turn, refusal: Refusal, bytes: Range<usize>) -> Optio
     // A long body is not waited for: the answer goes out at once, and the connection closes.
     let next = next.filter(|next| *next <= end);
     let refusal = Refusal { used: refusal.used.filter(|_| next.is_some()), ..refusal };
-    turn.requests.push(Request::new(start, What::HttpRefused(refusal)));
+    turn.requests.push(Request::new(start, RequestKind::HttpRefused(refusal)));
     Some(next.unwrap_or(end))
 }

@@ -10,13 +10,16 @@ use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
 use super::backpressure::charge;
-use super::route::{Step, With, is_admitted};
-use super::{ANSWER_LEN_MAX, Answer, EFFORT_MAX, Read, SHARED_LEFTOVER_MAX, Sessions, Turn, What};
+use super::route::{RouteContext, Step, is_admitted};
+use super::{
+    ANSWER_LEN_MAX, Answer, ConnectionInput, EFFORT_MAX, RequestBatch, RequestKind,
+    SHARED_LEFTOVER_MAX, Sessions,
+};
 use crate::args::Args;
 use crate::buffer_budget::FREE_LEN_MAX;
 use crate::client_registry::Pause;
 use crate::commands;
-use crate::commands::{PutOff, http};
+use crate::commands::{Deferred, http};
 use crate::dispatch::prefetch::Block;
 use crate::limits::COMMAND_LEN_MAX;
 use crate::routing::split;
@@ -24,17 +27,17 @@ use crate::session::large_value::{
     Incoming, STREAMED_LEN_MIN, has_many_values, is_received_here, may_be_gathered, value_awaited,
 };
 use crate::session::partial::missing_len;
-use crate::session::reply_queue::Backlog;
+use crate::session::reply_queue::ReplyQueue;
 use crate::session::resp::RespSession;
-use crate::session::{Fate, Loan, Session, Speaks};
+use crate::session::{Disposition, Loan, ProtocolState, Session};
 use crate::shard::Key;
-use crate::shard::access::{Access, Cells};
+use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter};
 
-impl Turn {
+impl RequestBatch {
     /// Executes what was decoded, in order.
-    pub fn execute<C: Cells>(
+    pub fn execute<C: ShardLocks>(
         &mut self,
         sessions: &mut impl Sessions,
         cells: &C,
@@ -44,7 +47,7 @@ impl Turn {
         self.output.set_time(now);
         let reads = std::mem::take(&mut self.reads);
         let routes = cells.routes();
-        let with = routes.as_deref().map(|view| With { cells, node, now, view });
+        let with = routes.as_deref().map(|view| RouteContext { cells, node, now, view });
         if with.is_some() {
             self.undelivered.begin_turn(sessions);
         }
@@ -58,7 +61,7 @@ impl Turn {
                 self.keep_back(session, with);
             }
             if session.record().is_some_and(|record| record.is_killed()) {
-                session.fate = Fate::Close;
+                session.fate = Disposition::Close;
             }
             if !read.requests.is_empty() {
                 self.sampler.hear();
@@ -69,7 +72,7 @@ impl Turn {
             }
             session.is_served |= consumed > read.bytes.start && !read.requests.is_empty();
             // Room for a value that is coming in is made under a write lock: nobody may hold a lock before.
-            if session.fate == Fate::Open && consumed < read.bytes.end {
+            if session.fate == Disposition::Open && consumed < read.bytes.end {
                 block.release();
             }
             self.keep_rest(session, read, consumed, (cells, node, now));
@@ -102,12 +105,12 @@ impl Turn {
     }
 
     /// Executes the requests of one connection; where its first byte is that was not used.
-    fn execute_read<'c, C: Cells>(
+    fn execute_read<'c, C: ShardLocks>(
         &mut self,
-        (read, session): (&Read, &mut Session),
+        (read, session): (&ConnectionInput, &mut Session),
         block: &mut Block<'c, C>,
         (cells, node, now): (&'c C, &NodeState, Now),
-        with: Option<With<'_, C>>,
+        with: Option<RouteContext<'_, C>>,
     ) -> usize {
         let (out_len_max, effort_max) = self.limits(session, node);
         let mut consumed = read.decoded;
@@ -121,12 +124,12 @@ impl Turn {
             if idx >= block.end() {
                 block.open(cells, idx, self.requests[idx..].iter().map(|request| request.place));
             }
-            if session.fate != Fate::Open {
+            if session.fate != Disposition::Open {
                 consumed = read.bytes.end;
                 break;
             }
-            if matches!(self.requests[idx].what, What::HandOver) {
-                session.fate = Fate::HandOver;
+            if matches!(self.requests[idx].what, RequestKind::HandOver) {
+                session.fate = Disposition::HandOver;
                 let rest = self.requests[idx].start..read.bytes.end;
                 session.leftover = self.input[rest].to_vec();
                 break;
@@ -200,7 +203,7 @@ impl Turn {
     }
 
     /// Where in the input what follows request `idx` of a read begins.
-    pub(super) fn start_after(&self, idx: usize, read: &Read) -> usize {
+    pub(super) fn start_after(&self, idx: usize, read: &ConnectionInput) -> usize {
         let next = self.requests[..read.requests.end].get(idx + 1);
         next.map_or(read.decoded, |next| next.start)
     }
@@ -210,7 +213,7 @@ impl Turn {
         if session.is_waiting(node, now) {
             return false;
         }
-        let Speaks::Resp(resp) = &mut session.speaks else { return true };
+        let ProtocolState::Resp(resp) = &mut session.speaks else { return true };
         let ended = resp.record.end_wait();
         if let Some(wait) = resp.wait.take() {
             let ended = (ended, node.newest.backups());
@@ -220,15 +223,15 @@ impl Turn {
     }
 
     /// Keeps what a connection sent beyond its executed requests.
-    fn keep_rest<C: Cells>(
+    fn keep_rest<C: ShardLocks>(
         &self,
         session: &mut Session,
-        read: &Read,
+        read: &ConnectionInput,
         consumed: usize,
         (cells, node, now): (&C, &NodeState, Now),
     ) {
         let is_interrupted = consumed < read.decoded;
-        if session.fate != Fate::Open {
+        if session.fate != Disposition::Open {
             return;
         }
         let rest = &self.input[consumed..read.bytes.end];
@@ -262,8 +265,10 @@ impl Turn {
 
     /// Whether a request waits for the end of a pause.
     fn must_wait(&self, idx: usize, session: &Session, pause: Pause) -> bool {
-        let (What::Resp { command: Some(id), args, is_inline, .. }, Speaks::Resp(resp)) =
-            (&self.requests[idx].what, &session.speaks)
+        let (
+            RequestKind::Resp { command: Some(id), args, is_inline, .. },
+            ProtocolState::Resp(resp),
+        ) = (&self.requests[idx].what, &session.speaks)
         else {
             return false;
         };
@@ -283,7 +288,7 @@ impl Turn {
     /// Answers the plain reads that `requests` begins with under the block's locks, as far as both go; the number of the
     /// request after them. None is answered once the output has more than `out_len_max` bytes.
     #[inline]
-    fn read_plainly<C: Cells>(
+    fn read_plainly<C: ShardLocks>(
         &mut self,
         requests: Range<usize>,
         session: &mut Session,
@@ -293,17 +298,17 @@ impl Turn {
         let start = requests.start;
         // What this connection sent before may have to be done elsewhere first.
         if session.incoming.is_some()
-            || session.backlog.as_deref().is_some_and(Backlog::is_behind)
+            || session.backlog.as_deref().is_some_and(ReplyQueue::is_behind)
             || session.guest.is_some_and(|it| !self.held.is_empty() || it.loan == Loan::Wanted)
         {
             return start;
         }
         match &mut session.speaks {
-            Speaks::Resp(resp) if resp.is_plain() && self.requests[start].is_get() => {
+            ProtocolState::Resp(resp) if resp.is_plain() && self.requests[start].is_get() => {
                 start + self.read_gets(requests, resp, block, (now, out_len_max))
             }
-            Speaks::Resp(_) => start,
-            Speaks::Http(_) => {
+            ProtocolState::Resp(_) => start,
+            ProtocolState::Http(_) => {
                 let fate = self.read_http(start, block, (node, now));
                 session.fate = fate.unwrap_or(session.fate);
                 start + usize::from(fate.is_some())
@@ -314,7 +319,7 @@ impl Turn {
     /// Answers the `GET`s that `requests` begins with; how many. A function of its own, so that its loop has the registers; what it
     /// calls is `inline(always)` for the same reason (bench/record/2026-12-20-instructions-b.md).
     #[inline(never)]
-    fn read_gets<C: Cells>(
+    fn read_gets<C: ShardLocks>(
         &mut self,
         requests: Range<usize>,
         resp: &mut RespSession,
@@ -325,7 +330,7 @@ impl Turn {
         let out = &mut self.output;
         let (mut hits, mut done) = (0, 0);
         for (request, row) in self.requests[requests].iter().zip(rows) {
-            let What::Resp {
+            let RequestKind::Resp {
                 args,
                 command: Some(CommandId::Get),
                 key: Some(_),
@@ -361,13 +366,14 @@ impl Turn {
 
     /// Answers request `idx` if it is a plain read over HTTP; what becomes of its connection then.
     #[inline]
-    fn read_http<C: Cells>(
+    fn read_http<C: ShardLocks>(
         &mut self,
         idx: usize,
         block: &Block<'_, C>,
         (node, now): (&NodeState, Now),
-    ) -> Option<Fate> {
-        let What::Http { head, key: at, plain: Some(plain), .. } = &self.requests[idx].what else {
+    ) -> Option<Disposition> {
+        let RequestKind::Http { head, key: at, plain: Some(plain), .. } = &self.requests[idx].what
+        else {
             return None;
         };
         if !matches!(plain.method, Method::Get | Method::Head) {
@@ -383,7 +389,7 @@ impl Turn {
     /// Executes the plain `SET`s that `requests` begins with, all of the block; the number of the request after them. None is
     /// executed once the output has more than `out_len_max` bytes.
     #[inline]
-    fn write_plainly<C: Cells>(
+    fn write_plainly<C: ShardLocks>(
         &mut self,
         requests: Range<usize>,
         (connection, session): (usize, &mut Session),
@@ -403,7 +409,7 @@ impl Turn {
 
     /// Executes a plain `SET`; false when the request is another.
     #[inline]
-    fn set<C: Cells>(
+    fn set<C: ShardLocks>(
         &mut self,
         idx: usize,
         (connection, session): (usize, &mut Session),
@@ -411,14 +417,14 @@ impl Turn {
         (cells, node, now): (&C, &NodeState, Now),
     ) -> bool {
         let (
-            What::Resp {
+            RequestKind::Resp {
                 args,
                 command: Some(CommandId::Set),
                 key: Some(at),
                 namespace,
                 is_inline: false,
             },
-            Speaks::Resp(resp),
+            ProtocolState::Resp(resp),
         ) = (&self.requests[idx].what, &mut session.speaks)
         else {
             return false;
@@ -449,7 +455,7 @@ impl Turn {
         true
     }
 
-    pub(super) fn execute_one<C: Cells>(
+    pub(super) fn execute_one<C: ShardLocks>(
         &mut self,
         idx: usize,
         session: &mut Session,
@@ -458,7 +464,7 @@ impl Turn {
     ) {
         let input = &self.input;
         match (&self.requests[idx].what, &mut session.speaks) {
-            (What::Resp { args, command, is_inline, .. }, Speaks::Resp(resp)) => {
+            (RequestKind::Resp { args, command, is_inline, .. }, ProtocolState::Resp(resp)) => {
                 let input = if *is_inline { &self.inline } else { input };
                 let args = Args { input, ranges: &self.ranges[args.clone()] };
                 let incoming = session.incoming.take();
@@ -477,17 +483,17 @@ impl Turn {
                 };
                 (session.fate, session.is_put_off) = match commands::command(*command, call) {
                     Ok(fate) => (fate, false),
-                    Err(PutOff) => (Fate::Open, true),
+                    Err(Deferred) => (Disposition::Open, true),
                 };
                 if resp.record.is_killed() {
-                    session.fate = Fate::Close;
+                    session.fate = Disposition::Close;
                 }
             }
-            (What::RespBroken(error), Speaks::Resp(_)) => {
+            (RequestKind::RespBroken(error), ProtocolState::Resp(_)) => {
                 commands::broken(*error, &mut self.counts, &mut self.output);
-                session.fate = Fate::Close;
+                session.fate = Disposition::Close;
             }
-            (What::Http { head, body, key, plain, .. }, Speaks::Http(http)) => {
+            (RequestKind::Http { head, body, key, plain, .. }, ProtocolState::Http(http)) => {
                 let parts = http::Parts {
                     head: &input[head.clone()],
                     body: &input[body.clone()],
@@ -501,19 +507,22 @@ impl Turn {
                     None => http::request(parts, access, (node, now), counts, out),
                 };
             }
-            (What::HttpRefused(refusal), Speaks::Http(_)) => {
+            (RequestKind::HttpRefused(refusal), ProtocolState::Http(_)) => {
                 session.fate = http::refused(refusal, node, &mut self.output);
             }
-            (What::HttpContinue, Speaks::Http(http)) => {
+            (RequestKind::HttpContinue, ProtocolState::Http(http)) => {
                 http.is_continued = true;
                 self.output.bytes.extend_from_slice(b"HTTP/1.1 100 Continue\r\n\r\n");
             }
-            (What::Resp { .. } | What::RespBroken(_), Speaks::Http(_))
+            (RequestKind::Resp { .. } | RequestKind::RespBroken(_), ProtocolState::Http(_))
             | (
-                What::Http { .. } | What::HttpRefused(_) | What::HttpContinue | What::HandOver,
-                Speaks::Resp(_),
+                RequestKind::Http { .. }
+                | RequestKind::HttpRefused(_)
+                | RequestKind::HttpContinue
+                | RequestKind::HandOver,
+                ProtocolState::Resp(_),
             )
-            | (What::HandOver, Speaks::Http(_)) => {
+            | (RequestKind::HandOver, ProtocolState::Http(_)) => {
                 unreachable!("a session's requests are of its protocol")
             }
         }
@@ -523,14 +532,14 @@ impl Turn {
 
 /// The large value that the unexecuted bytes of a connection end in, given its pages, and what is kept of its request;
 /// `None` when there is none.
-fn begin_incoming<C: Cells>(
+fn begin_incoming<C: ShardLocks>(
     session: &mut Session,
     rest: &[u8],
     value_len_max: usize,
     (cells, node, now): (&C, &NodeState, Now),
 ) -> Option<(Incoming, Vec<u8>)> {
     match &mut session.speaks {
-        Speaks::Resp(resp) if resp.is_authenticated && resp.queue.is_none() => {
+        ProtocolState::Resp(resp) if resp.is_authenticated && resp.queue.is_none() => {
             let awaited = resp.decoder.awaited(rest, resp.limits(VALUE_LEN_CEILING))?;
             let (id, key) = value_awaited(rest, &awaited)?;
             let (arg, len, bytes) = (awaited.args.len(), awaited.len, rest.get(key)?);
@@ -552,10 +561,10 @@ fn begin_incoming<C: Cells>(
             // stays so.
             Some((incoming, [&rest[..awaited.line], b"$0\r\n"].concat()))
         }
-        Speaks::Resp(_) => None,
+        ProtocolState::Resp(_) => None,
         // The body of its present request has come.
-        Speaks::Http(_) if session.incoming.is_some() => None,
-        Speaks::Http(http) => {
+        ProtocolState::Http(_) if session.incoming.is_some() => None,
+        ProtocolState::Http(http) => {
             let request = http.decoder.decode(rest).ok().flatten()?;
             let is_large = request.body_len >= STREAMED_LEN_MIN
                 && request.body_len <= value_len_max

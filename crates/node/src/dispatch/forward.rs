@@ -10,18 +10,18 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::table::CommandId;
 
 use super::hot_key_cache::Borrow;
-use super::route::{Step, Touched, With};
-use super::{Read, Turn, What};
+use super::route::{RouteContext, Step, Touched};
+use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::{self, cluster};
 use crate::error::Failure;
-use crate::forward_frame::{Ask, Frame, Language, ticket};
+use crate::forward_frame::{ForwardedRequest, Frame, Language, ticket};
 use crate::routing::merge::Merge;
 use crate::routing::split::{self, Divided, PartOf, Scope};
-use crate::session::reply_queue::{Part, Parts, Route, Waits};
+use crate::session::reply_queue::{Part, Route, Scatter, Waits};
 use crate::session::resp::Replies;
-use crate::session::{Fate, Session, Speaks};
-use crate::shard::access::Cells;
+use crate::session::{Disposition, ProtocolState, Session};
+use crate::shard::access::ShardLocks;
 use crate::stats::Counter;
 
 /// So long a client is not sent to another member that may not know yet that it has the slot now, and would send it back:
@@ -37,14 +37,14 @@ fn know(view: &View, slots: &[Slot]) -> bool {
     })
 }
 
-impl Turn {
+impl RequestBatch {
     /// Sees to a request that this member cannot execute.
-    pub(super) fn send_elsewhere<C: Cells>(
+    pub(super) fn send_elsewhere<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&Read, &mut Session),
+        (read, session): (&ConnectionInput, &mut Session),
         (Touched { scope, is_write }, is_behind): (Touched<'_>, bool),
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> Step {
         if let Some(guest) = &mut session.guest {
             guest.elsewhere = Some(with.view.map.idx);
@@ -93,12 +93,12 @@ impl Turn {
     }
 
     /// Answers a request that is sent to nobody.
-    pub(super) fn fail<C: Cells>(
+    pub(super) fn fail<C: ShardLocks>(
         &mut self,
         idx: usize,
         session: &mut Session,
         Failure(text): &Failure,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) {
         let from = (self.output.bytes.len(), self.output.inserts.len());
         commands::failed(text, &mut self.counts, &mut self.output);
@@ -106,16 +106,18 @@ impl Turn {
     }
 
     /// A request as what other members execute of it.
-    fn parts_of<C: Cells>(
+    fn parts_of<C: ShardLocks>(
         &self,
         idx: usize,
-        (read, session): (&Read, &mut Session),
+        (read, session): (&ConnectionInput, &mut Session),
         scope: &Scope,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> Result<Divided, Failure> {
         let whole = |slot, bytes, merge| Ok((vec![(Route::Slot(slot), bytes)], merge, Vec::new()));
-        let (What::Resp { args, command: Some(id), is_inline, .. }, Speaks::Resp(resp)) =
-            (&self.requests[idx].what, &mut session.speaks)
+        let (
+            RequestKind::Resp { args, command: Some(id), is_inline, .. },
+            ProtocolState::Resp(resp),
+        ) = (&self.requests[idx].what, &mut session.speaks)
         else {
             let slot = scope.slots().first().copied().unwrap_or(Slot::MIN);
             return whole(slot, self.bytes_of(idx, read).to_vec(), Merge::One);
@@ -145,33 +147,39 @@ impl Turn {
     }
 
     /// What becomes of a connection after a request that others execute.
-    pub(super) fn fate_after(&self, idx: usize) -> Fate {
+    pub(super) fn fate_after(&self, idx: usize) -> Disposition {
         let is_kept = match &self.requests[idx].what {
-            What::Http { is_keep_alive, .. } => *is_keep_alive,
-            What::Resp { .. }
-            | What::RespBroken(_)
-            | What::HttpRefused(_)
-            | What::HandOver
-            | What::HttpContinue => true,
+            RequestKind::Http { is_keep_alive, .. } => *is_keep_alive,
+            RequestKind::Resp { .. }
+            | RequestKind::RespBroken(_)
+            | RequestKind::HttpRefused(_)
+            | RequestKind::HandOver
+            | RequestKind::HttpContinue => true,
         };
-        if is_kept { Fate::Open } else { Fate::Close }
+        if is_kept { Disposition::Open } else { Disposition::Close }
     }
 
     /// The bytes of a request as they came.
-    fn bytes_of(&self, idx: usize, read: &Read) -> &[u8] {
+    fn bytes_of(&self, idx: usize, read: &ConnectionInput) -> &[u8] {
         &self.input[self.requests[idx].start..self.start_after(idx, read)]
     }
 
     /// The frame that asks another member for a request as it came; `None`: it does not stand in one piece.
-    pub(super) fn frame_of(&self, idx: usize, read: &Read, spoken: Spoken) -> Option<Vec<u8>> {
+    pub(super) fn frame_of(
+        &self,
+        idx: usize,
+        read: &ConnectionInput,
+        spoken: Spoken,
+    ) -> Option<Vec<u8>> {
         let is_whole = match &self.requests[idx].what {
-            What::Resp { is_inline, command, .. } => {
+            RequestKind::Resp { is_inline, command, .. } => {
                 !is_inline && *command != Some(CommandId::Exec)
             }
-            What::Http { .. } => true,
-            What::RespBroken(_) | What::HttpRefused(_) | What::HandOver | What::HttpContinue => {
-                false
-            }
+            RequestKind::Http { .. } => true,
+            RequestKind::RespBroken(_)
+            | RequestKind::HttpRefused(_)
+            | RequestKind::HandOver
+            | RequestKind::HttpContinue => false,
         };
         is_whole.then(|| spoken.frame(self.bytes_of(idx, read), false))
     }
@@ -186,7 +194,7 @@ impl Turn {
     ) -> Ticket {
         let spoken = Spoken::of(session);
         let part = |(to, bytes): PartOf| Part::new(spoken.frame(&bytes, wants_loan), to, is_write);
-        let mut parts = Box::new(Parts::new(parts.into_iter().map(part).collect(), merge));
+        let mut parts = Box::new(Scatter::new(parts.into_iter().map(part).collect(), merge));
         parts.set_kinds(&kinds);
         parts.is_wide = scope.slots().len() > 1;
         let first = self.take_tickets(parts.tickets());
@@ -194,7 +202,8 @@ impl Turn {
         parts.set_tickets(first_ticket);
         let at = (self.output.bytes.len(), self.output.inserts.len());
         self.wait(at, first, Waits::Others(parts));
-        if let (Speaks::Resp(resp), Some(waiting)) = (&mut session.speaks, self.waiting.last_mut())
+        if let (ProtocolState::Resp(resp), Some(waiting)) =
+            (&mut session.speaks, self.waiting.last_mut())
         {
             waiting.reply.is_silent = resp.replies != Replies::On;
             if resp.replies == Replies::SkipNext {
@@ -205,21 +214,22 @@ impl Turn {
     }
 
     /// Answers a read of a key that another member has from what was lent; otherwise whether that is to be asked for.
-    fn borrow<C: Cells>(
+    fn borrow<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&Read, &mut Session),
+        (read, session): (&ConnectionInput, &mut Session),
         is_write: bool,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> Result<bool, Lent> {
         let may_borrow = match (&self.requests[idx].what, &session.speaks) {
             (
-                What::Resp { command: Some(CommandId::Get), is_inline: false, .. },
-                Speaks::Resp(resp),
+                RequestKind::Resp { command: Some(CommandId::Get), is_inline: false, .. },
+                ProtocolState::Resp(resp),
             ) => resp.is_plain() && (!resp.is_cluster_view || resp.is_read_only),
-            (What::Http { plain: Some(plain), is_keep_alive, .. }, Speaks::Http(_)) => {
-                plain.method == Method::Get && *is_keep_alive
-            }
+            (
+                RequestKind::Http { plain: Some(plain), is_keep_alive, .. },
+                ProtocolState::Http(_),
+            ) => plain.method == Method::Get && *is_keep_alive,
             _ => false,
         };
         let Some(at) = self.requests[idx].key().filter(|_| may_borrow && !is_write) else {
@@ -257,20 +267,28 @@ pub(super) struct Spoken {
 impl Spoken {
     pub(super) fn of(session: &Session) -> Self {
         let (namespace, language) = match &session.speaks {
-            Speaks::Resp(resp) if resp.protocol == Protocol::Three => {
+            ProtocolState::Resp(resp) if resp.protocol == Protocol::Three => {
                 (resp.namespace, Language::Resp3)
             }
-            Speaks::Resp(resp) => (resp.namespace, Language::Resp2),
-            Speaks::Http(_) => (NamespaceId::DEFAULT, Language::Http),
+            ProtocolState::Resp(resp) => (resp.namespace, Language::Resp2),
+            ProtocolState::Http(_) => (NamespaceId::DEFAULT, Language::Http),
         };
         Self { namespace, language }
     }
 
     /// The frame that has another member execute a request, and lend the answer if it can; its ticket is given by
-    /// [`Parts::set_tickets`].
+    /// [`Scatter::set_tickets`].
     pub(super) fn frame(self, bytes: &[u8], wants_loan: bool) -> Vec<u8> {
         let Self { namespace, language } = self;
         let (ticket, map) = (ticket(0, 0, 0), MapIdx(0));
-        Frame::Ask(Ask { ticket, map, namespace, language, wants_loan, bytes }).to_bytes()
+        Frame::ForwardedRequest(ForwardedRequest {
+            ticket,
+            map,
+            namespace,
+            language,
+            wants_loan,
+            bytes,
+        })
+        .to_bytes()
     }
 }

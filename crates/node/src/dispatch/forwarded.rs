@@ -10,16 +10,16 @@ use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Now;
 
 use crate::client_registry::ClientRecord;
-use crate::dispatch::{AnswerRef, Turn};
-use crate::forward_frame::{Ask, Frame, GUEST_FIRST};
+use crate::dispatch::{AnswerRef, RequestBatch};
+use crate::forward_frame::{ForwardedRequest, Frame, GUEST_FIRST};
 use crate::output::Output;
 use crate::session::Session;
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 
 /// A request of another member.
 #[derive(Debug)]
-struct Guest {
+struct PeerSession {
     session: Session,
     from: Member,
     ticket: Ticket,
@@ -30,31 +30,31 @@ struct Guest {
 
 /// The requests of other members that a worker executes.
 #[derive(Debug, Default)]
-pub struct Guests {
-    slab: Vec<Option<Box<Guest>>>,
+pub struct PeerSessions {
+    slab: Vec<Option<Box<PeerSession>>>,
     free: Vec<usize>,
     /// What there is to know of their clients.
     record: Option<Arc<ClientRecord>>,
 }
 
-impl Guests {
+impl PeerSessions {
     /// The session of guest `idx`, while it is there.
     pub fn session(&mut self, idx: usize) -> Option<&mut Session> {
         self.get(idx).map(|guest| &mut guest.session)
     }
 
-    fn get(&mut self, idx: usize) -> Option<&mut Guest> {
+    fn get(&mut self, idx: usize) -> Option<&mut PeerSession> {
         self.slab.get_mut(idx.checked_sub(GUEST_FIRST)?)?.as_deref_mut()
     }
 
     /// Takes a request of `from` in; its number, which is to be read in the next turn.
-    pub fn admit(&mut self, from: Member, ask: &Ask<'_>, now: Now) -> usize {
+    pub fn admit(&mut self, from: Member, ask: &ForwardedRequest<'_>, now: Now) -> usize {
         let record = self.record.get_or_insert_with(|| {
             Arc::new(ClientRecord::new(0, "peer:0".into(), "peer:0".into(), now.unix()))
         });
         let session = Session::guest(from, ask, Arc::clone(record));
         let (ticket, map) = (ask.ticket, ask.map);
-        let guest = Some(Box::new(Guest { session, from, ticket, map, answer: Vec::new() }));
+        let guest = Some(Box::new(PeerSession { session, from, ticket, map, answer: Vec::new() }));
         let row = match self.free.pop() {
             Some(row) => {
                 self.slab[row] = guest;
@@ -70,9 +70,9 @@ impl Guests {
 
     /// Takes answer `number` of a turn, which is a guest's: the frame that tells it, and to whom; the guest is gone then.
     /// `None`: it is not whole yet.
-    pub fn answer<C: Cells>(
+    pub fn answer<C: ShardLocks>(
         &mut self,
-        (turn, number): (&Turn, usize),
+        (turn, number): (&RequestBatch, usize),
         (cells, node): (&C, &NodeState),
     ) -> Option<(Member, Vec<u8>)> {
         let answer = turn.answer(number);

@@ -4,39 +4,42 @@ use ringhold_cluster::replication::Admission;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::table::CommandId;
 
-use super::route::{Gated, Gates, With};
-use super::{Read, Turn, What};
+use super::route::{Gated, Gates, RouteContext};
+use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::error::Fault;
 use crate::session::Session;
-use crate::shard::access::{Access, Cells};
-use crate::shard::slot_walk::Tour;
+use crate::shard::access::{Access, ShardLocks};
+use crate::shard::slot_walk::SlotWalk;
 
-impl Turn {
+impl RequestBatch {
     /// Executes a command over the slots that this member is primary of.
-    pub(super) fn walk<C: Cells>(
+    pub(super) fn walk<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&Read, &mut Session),
+        (read, session): (&ConnectionInput, &mut Session),
         is_write: bool,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> Result<(), Admission> {
-        let With { cells, node, now, view } = with;
+        let RouteContext { cells, node, now, view } = with;
         if is_write {
             (0..cells.count()).for_each(|idx| cells.write(idx).suspend_loans(now));
         }
-        if matches!(self.requests[idx].what, What::Resp { command: Some(CommandId::Exec), .. }) {
+        if matches!(
+            self.requests[idx].what,
+            RequestKind::Resp { command: Some(CommandId::Exec), .. }
+        ) {
             return self.execute_at_once(idx, (read, session), is_write, with);
         }
         if is_write {
             // Nothing is begun that is known not to end.
-            let mut tour = Tour::new(view, now, is_write);
+            let mut tour = SlotWalk::new(view, now, is_write);
             Access::each(cells).read_each(|cell| tour.look_at(cell));
             tour.refused.map_or(Ok(()), Err)?;
         }
         let from = (self.output.bytes.len(), self.output.inserts.len());
-        let mut access = Access::touring(cells, Tour::new(view, now, is_write));
+        let mut access = Access::touring(cells, SlotWalk::new(view, now, is_write));
         self.execute_one(idx, session, &mut access, (node, now));
-        let Some(Tour { refused, gates, .. }) = access.end_tour() else { return Ok(()) };
+        let Some(SlotWalk { refused, gates, .. }) = access.end_tour() else { return Ok(()) };
         // Who wants no reply is not told of less than all either.
         let is_told = from != (self.output.bytes.len(), self.output.inserts.len());
         let gates = match refused.filter(|_| is_told) {
@@ -59,16 +62,16 @@ impl Turn {
     }
 
     /// Executes a transaction with such a command: all shards are held, so that others see all of it or nothing.
-    fn execute_at_once<C: Cells>(
+    fn execute_at_once<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&Read, &mut Session),
+        (read, session): (&ConnectionInput, &mut Session),
         is_write: bool,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> Result<(), Admission> {
-        let With { cells, node, now, view } = with;
+        let RouteContext { cells, node, now, view } = with;
         let mut access = Access::holding(cells, (0..cells.count()).collect());
-        let mut tour = Tour::new(view, now, is_write);
+        let mut tour = SlotWalk::new(view, now, is_write);
         access.read_each(|cell| tour.look_at(cell));
         tour.refused.map_or(Ok(()), Err)?;
         let from = (self.output.bytes.len(), self.output.inserts.len());

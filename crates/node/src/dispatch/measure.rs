@@ -6,13 +6,13 @@ use ringhold_cluster::map::view::View;
 use ringhold_types::time::Now;
 use ringhold_wire::http::decode::Decoder;
 
-use super::route::With;
-use super::{Read, Turn, What};
+use super::route::RouteContext;
+use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::http;
 use crate::load::{KEY_LEN_MAX, Keys, MEASURES, Measure};
-use crate::session::{Session, Speaks};
-use crate::shard::access::Cells;
+use crate::session::{ProtocolState, Session};
+use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 use crate::stats::Counter;
 
@@ -31,7 +31,7 @@ fn spread_rates(view: &View, workers: usize) -> [f64; 2] {
 /// Of a request with more keys the first ones are looked at.
 const KEYS_MAX: usize = 8;
 
-impl Turn {
+impl RequestBatch {
     /// Tells the node's account of its load what was measured and was not told yet. A worker calls it every 100 ms or so, also when no request
     /// comes: its thread's time is then nobody's.
     pub fn tell_load(&mut self, node: &NodeState, now: Now) {
@@ -65,12 +65,12 @@ impl Turn {
 
     /// Notes that these were executed, which are a run or its beginning.
     #[inline]
-    pub(super) fn executed<C: Cells>(
+    pub(super) fn executed<C: ShardLocks>(
         &mut self,
         requests: Range<usize>,
-        read: &Read,
+        read: &ConnectionInput,
         (node, now): (&NodeState, Now),
-        with: Option<With<'_, C>>,
+        with: Option<RouteContext<'_, C>>,
     ) {
         if self.sampler.left() == 0 {
             self.measured(requests.start, read, (node, now), with);
@@ -109,14 +109,17 @@ impl Turn {
             }
         };
         match (&self.requests[idx].what, &session.speaks) {
-            (What::Resp { args, command: Some(id), is_inline, .. }, Speaks::Resp(resp)) => {
+            (
+                RequestKind::Resp { args, command: Some(id), is_inline, .. },
+                ProtocolState::Resp(resp),
+            ) => {
                 let input = if *is_inline { &self.inline } else { &self.input };
                 let args = Args { input, ranges: &self.ranges[args.clone()] };
                 let words = || id.command().key_words(args.len());
                 words().take(KEYS_MAX).for_each(|word| add(resp.namespace, args.get(word)));
                 words().count()
             }
-            (What::Http { head, is_let_in: true, .. }, Speaks::Http(_)) => {
+            (RequestKind::Http { head, is_let_in: true, .. }, ProtocolState::Http(_)) => {
                 let request = Decoder::new().decode(&self.input[head.clone()]).ok().flatten();
                 if let Some(request) = request
                     && let Some(namespace) = http::namespace_of(&request, node)
@@ -131,15 +134,15 @@ impl Turn {
 
     #[cold]
     #[inline(never)]
-    fn measured<C: Cells>(
+    fn measured<C: ShardLocks>(
         &mut self,
         idx: usize,
-        read: &Read,
+        read: &ConnectionInput,
         (node, now): (&NodeState, Now),
-        with: Option<With<'_, C>>,
+        with: Option<RouteContext<'_, C>>,
     ) {
         let Some((mut begun, cpu)) = self.sampler.end(&node.load) else { return };
-        let is_elsewhere = with.is_some_and(|With { view, .. }| {
+        let is_elsewhere = with.is_some_and(|RouteContext { view, .. }| {
             begun.slots.iter().any(|&slot| view.map.slot(slot).primary != Some(view.me))
         });
         let kind = match begun.is_write {

@@ -1,4 +1,4 @@
-//! Carries a [`Procedure`] from round to round.
+//! Carries a [`MultiStepCommand`] from round to round.
 //!
 //! A round is the last row of its connection's backlog, with tickets and time limits of its own, and the procedure waits in it.
 //! The connection executes nothing else meanwhile. When the row is over, the next round or the reply takes its place.
@@ -9,25 +9,25 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::backpressure::charge;
 use super::forward::Spoken;
-use super::route::With;
-use super::{Turn, What};
+use super::route::RouteContext;
+use super::{RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::buffer_budget::FREE_LEN_MAX;
 use crate::commands::detach_watched;
 use crate::error::Failure;
 use crate::forward_frame::ticket;
-use crate::routing::multi_step::{Next, Placement, Procedure, Request};
-use crate::session::reply_queue::{Part, Parts, Resume, Route, Running, Waits};
+use crate::routing::multi_step::{MultiStepCommand, Next, Placement, Request};
+use crate::session::reply_queue::{Part, Resume, Route, Running, Scatter, Waits};
 use crate::session::resp::Replies;
 use crate::session::waiting::SessionWords;
-use crate::session::{Session, Speaks};
-use crate::shard::access::{Access, Cells};
+use crate::session::{ProtocolState, Session};
+use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 
-impl Turn {
+impl RequestBatch {
     /// Goes on with what a session [must go on](Session::must_go_on) with, instead of a turn: nothing else of it is executed, and no
     /// reply leaves.
-    pub fn go_on<C: Cells>(
+    pub fn go_on<C: ShardLocks>(
         &mut self,
         session: &mut Session,
         cells: &C,
@@ -37,25 +37,27 @@ impl Turn {
         let routes = cells.routes();
         let Some(view) = routes.as_deref() else { return };
         self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
-        self.advance(session, Resume::Last, With { cells, node, now, view });
+        self.advance(session, Resume::Last, RouteContext { cells, node, now, view });
         session.plan_care(now);
         charge(session, node);
     }
 
     /// Begins request `idx`, which touches `slots`, if it is a procedure; whether it is.
-    pub(super) fn begin_procedure<C: Cells>(
+    pub(super) fn begin_procedure<C: ShardLocks>(
         &mut self,
         idx: usize,
         (connection, session): (usize, &mut Session),
         slots: &[Slot],
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> bool {
-        let (What::Resp { args, command: Some(id), is_inline, .. }, Speaks::Resp(resp)) =
-            (&self.requests[idx].what, &mut session.speaks)
+        let (
+            RequestKind::Resp { args, command: Some(id), is_inline, .. },
+            ProtocolState::Resp(resp),
+        ) = (&self.requests[idx].what, &mut session.speaks)
         else {
             return false;
         };
-        if resp.is_cluster_view || !Procedure::is_needed(*id, slots, resp) {
+        if resp.is_cluster_view || !MultiStepCommand::is_needed(*id, slots, resp) {
             return false;
         }
         let input = if *is_inline { &self.inline } else { &self.input };
@@ -66,7 +68,7 @@ impl Turn {
         let begun = if *id == CommandId::Watch && is_crowded {
             Err(Failure::TRY_AGAIN)
         } else {
-            Procedure::begin((*id, args), resp, placement)
+            MultiStepCommand::begin((*id, args), resp, placement)
         };
         session.held_since = None;
         let (procedure, next) = match begun {
@@ -89,14 +91,14 @@ impl Turn {
 
     /// Goes on with the procedure whose round is over. It takes no lock: the turn may hold those of a block.
     #[cold]
-    pub(super) fn end_round<C: Cells>(
+    pub(super) fn end_round<C: ShardLocks>(
         &mut self,
-        round: Parts,
+        round: Scatter,
         session: &mut Session,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) {
         let words = SessionWords::of(session, with.node, with.view.is_led(with.now.instant));
-        let (Some((mut running, answers)), Speaks::Resp(resp)) =
+        let (Some((mut running, answers)), ProtocolState::Resp(resp)) =
             (round.into_answers(&words), &mut session.speaks)
         else {
             unreachable!("a round belongs to a procedure of a RESP client")
@@ -117,7 +119,7 @@ impl Turn {
             Part::new(frame, Route::Slot(slot), is_write)
         };
         let connection = running.connection;
-        let mut parts = Parts::of_round(requests.into_iter().map(part).collect(), running);
+        let mut parts = Scatter::of_round(requests.into_iter().map(part).collect(), running);
         let first = self.take_tickets(parts.tickets());
         parts.set_tickets(ticket(self.worker, connection, first));
         let at = (self.output.bytes.len(), self.output.inserts.len());

@@ -10,13 +10,13 @@ use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::id::Member;
 use ringhold_wire::resp::table::CommandId;
 
-use super::route::{Touched, With};
-use super::{Sessions, Turn, What};
+use super::route::{RouteContext, Touched};
+use super::{RequestBatch, RequestKind, Sessions};
 use crate::args::Args;
 use crate::forward_frame::{Length, SHORT_LEN_MAX};
 use crate::routing::split::{self, Kind};
-use crate::session::{Answering, Session, Speaks};
-use crate::shard::access::Cells;
+use crate::session::{Answering, ProtocolState, Session};
+use crate::shard::access::ShardLocks;
 
 /// While so many bytes of answers of one [`Length`] wait for a member no other of it is added: a seventh of a second at 1 Gbit/s, which is what an acknowledgement
 /// may have to wait behind them.
@@ -42,7 +42,11 @@ impl Undelivered {
     }
 
     /// The bytes of answers of this `length` that wait for `to`; the edge is asked once a turn.
-    fn total<C: Cells>(&mut self, (to, length): (Member, Length), with: With<'_, C>) -> &mut usize {
+    fn total<C: ShardLocks>(
+        &mut self,
+        (to, length): (Member, Length),
+        with: RouteContext<'_, C>,
+    ) -> &mut usize {
         let at = self.totals.iter().position(|(of, _)| *of == (to, length)).unwrap_or_else(|| {
             let here = length.sum(self.of_guests.iter().filter(|it| it.1 == to).map(|it| it.2));
             self.totals
@@ -53,14 +57,14 @@ impl Undelivered {
     }
 }
 
-impl Turn {
+impl RequestBatch {
     /// Whether request `idx` of a guest is to be executed; otherwise it is put off.
-    pub(super) fn may_begin<C: Cells>(
+    pub(super) fn may_begin<C: ShardLocks>(
         &mut self,
         idx: usize,
         session: &mut Session,
         Touched { is_write, .. }: Touched<'_>,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> bool {
         let kind = self.kind_of(idx, session, is_write);
         let Some(guest) = session.guest.as_mut().filter(|_| kind != Kind::Read) else {
@@ -78,16 +82,19 @@ impl Turn {
     fn kind_of(&self, idx: usize, session: &Session, is_write: bool) -> Kind {
         let is_long = match (&self.requests[idx].what, &session.speaks) {
             // One that only reads cannot be repeated either: its guards end their watches.
-            (What::Resp { command: Some(CommandId::Exec), .. }, Speaks::Resp(resp)) => {
+            (
+                RequestKind::Resp { command: Some(CommandId::Exec), .. },
+                ProtocolState::Resp(resp),
+            ) => {
                 let mut queued = resp.queue.iter().flat_map(|queue| queue.iter());
                 queued.any(|(id, args)| split::kind(id, args) != Kind::Write)
             }
             _ if !is_write => return Kind::Read,
-            (What::Resp { command: Some(id), args, is_inline, .. }, _) => {
+            (RequestKind::Resp { command: Some(id), args, is_inline, .. }, _) => {
                 let input = if *is_inline { &self.inline } else { &self.input };
                 return split::kind(*id, Args { input, ranges: &self.ranges[args.clone()] });
             }
-            (What::Http { head, .. }, _) => {
+            (RequestKind::Http { head, .. }, _) => {
                 let (head, verb) = (&self.input[head.clone()], b":fill-lease");
                 head.starts_with(b"POST ") && head.windows(verb.len()).any(|it| it == verb)
             }
@@ -97,11 +104,11 @@ impl Turn {
     }
 
     /// Counts what was just written for a guest if it is long, or takes it back if there is no room for it.
-    pub(super) fn weigh_answer<C: Cells>(
+    pub(super) fn weigh_answer<C: ShardLocks>(
         &mut self,
         connection: usize,
         session: &mut Session,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) {
         let from = self.handed_out;
         let inserted: usize = self.output.inserts[from.1..].iter().map(|insert| insert.len).sum();

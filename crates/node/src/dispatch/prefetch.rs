@@ -17,8 +17,8 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Now, UnixTime};
 
-use crate::shard::access::Cells;
-use crate::shard::{ShardCell, effect};
+use crate::shard::access::ShardLocks;
+use crate::shard::{ShardState, effect};
 
 /// The most requests of a block: enough to overlap the misses, few enough that what was fetched is still there.
 pub(crate) const BLOCK_LEN: usize = 32;
@@ -28,7 +28,7 @@ const NO_NAMESPACE: NamespaceId = NamespaceId(u16::MAX);
 
 /// Looks for the entries that these messages of another member are about, a probe for each message, so that acting on them need not wait for
 /// memory.
-pub fn search<C: Cells>(cells: &C, seed: HashSeed, messages: &[Message]) -> Vec<Probe> {
+pub fn search<C: ShardLocks>(cells: &C, seed: HashSeed, messages: &[Message]) -> Vec<Probe> {
     let place = |message: &Message| {
         let key = message.body.effect().and_then(|effect| effect::first_key(effect, seed));
         // Without a key it is the order of the slot alone.
@@ -68,7 +68,7 @@ impl Place {
 type Row = (u8, Probe);
 
 /// A block of requests, and the read locks of their shards.
-pub(crate) struct Block<'c, C: Cells> {
+pub(crate) struct Block<'c, C: ShardLocks> {
     /// The number of the first request.
     first: usize,
     /// By request; the first `len` are the block's. (An array, since a list would be asked for its room with each.)
@@ -84,7 +84,7 @@ pub(crate) struct Block<'c, C: Cells> {
 const NO_LOCK: u8 = u8::MAX;
 const _: () = assert!(BLOCK_LEN < NO_LOCK as usize, "a lock's number fits its byte");
 
-impl<'c, C: Cells> Block<'c, C> {
+impl<'c, C: ShardLocks> Block<'c, C> {
     /// A block of no requests.
     pub(crate) fn empty() -> Self {
         Self {
@@ -156,7 +156,7 @@ impl<'c, C: Cells> Block<'c, C> {
 
     /// The shard of request `idx`, if its lock is held.
     #[inline]
-    fn cell(&self, idx: usize) -> Option<&ShardCell> {
+    fn cell(&self, idx: usize) -> Option<&ShardState> {
         let (lock, _) = self.rows(idx).first()?;
         self.locks.get(usize::from(*lock)).map(|cell| &**cell)
     }

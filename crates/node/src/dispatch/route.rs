@@ -19,18 +19,18 @@ use ringhold_wire::resp::table::CommandId;
 
 use super::forward::Spoken;
 use super::hot_key_cache::ANSWER_LEN_MAX;
-use super::{Read, Turn, What};
+use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
 use crate::commands::{forget_watched, http, is_internal};
 use crate::error::Fault;
 use crate::forward_frame::ticket;
 use crate::routing::split::{self, Scope};
-use crate::session::reply_queue::{self, Backlog, HOLD, Parts, Resume, Waits, Words as _};
+use crate::session::reply_queue::{self, HOLD, ReplyQueue, Resume, Scatter, Waits, Words as _};
 use crate::session::resp::Replies;
 use crate::session::waiting::SessionWords;
-use crate::session::{Guest, Loan, Session, Speaks};
-use crate::shard::access::{Access, Cells};
-use crate::shard::{Key, ShardCell};
+use crate::session::{ForwardedOrigin, Loan, ProtocolState, Session};
+use crate::shard::access::{Access, ShardLocks};
+use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
 /// Of an entry that ends sooner nothing is lent.
@@ -55,20 +55,20 @@ pub(super) struct Waiting {
 }
 
 /// What a request is executed with.
-pub(super) struct With<'a, C: Cells> {
+pub(super) struct RouteContext<'a, C: ShardLocks> {
     pub(super) cells: &'a C,
     pub(super) node: &'a NodeState,
     pub(super) now: Now,
     pub(super) view: &'a View,
 }
 
-impl<C: Cells> Clone for With<'_, C> {
+impl<C: ShardLocks> Clone for RouteContext<'_, C> {
     fn clone(&self) -> Self {
         *self
     }
 }
 
-impl<C: Cells> Copy for With<'_, C> {}
+impl<C: ShardLocks> Copy for RouteContext<'_, C> {}
 
 /// What a request touches, and whether it may change that.
 #[derive(Clone, Copy, Debug)]
@@ -88,13 +88,13 @@ pub(super) struct Gated {
     pub(super) again: Option<(Vec<u8>, Slot)>,
 }
 
-impl Turn {
+impl RequestBatch {
     /// Executes request `idx` of a connection, or sees to it that it is executed.
-    pub(super) fn execute_routed<C: Cells>(
+    pub(super) fn execute_routed<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&Read, &mut Session),
-        with: With<'_, C>,
+        (read, session): (&ConnectionInput, &mut Session),
+        with: RouteContext<'_, C>,
     ) -> Step {
         if session.backlog.as_ref().is_some_and(|it| it.is_spread() || it.is_crowded()) {
             return Step::Held;
@@ -115,11 +115,11 @@ impl Turn {
     }
 
     /// Executes a request unless another on its slots that came before it waits.
-    fn execute_in_order<C: Cells>(
+    fn execute_in_order<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&Read, &mut Session),
-        with: With<'_, C>,
+        (read, session): (&ConnectionInput, &mut Session),
+        with: RouteContext<'_, C>,
     ) -> Step {
         let (scope, is_write) = self.scope_of(idx, session, with.node);
         let touched = Touched { scope: &scope, is_write };
@@ -145,12 +145,12 @@ impl Turn {
         step
     }
 
-    fn execute_touching<C: Cells>(
+    fn execute_touching<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&Read, &mut Session),
+        (read, session): (&ConnectionInput, &mut Session),
         touched: Touched<'_>,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> Step {
         let slots = touched.scope.slots();
         let is_behind = session.backlog.as_ref().is_some_and(|it| it.is_ahead(slots));
@@ -204,7 +204,10 @@ impl Turn {
             return (Scope::Session, false);
         }
         match (&self.requests[idx].what, &session.speaks) {
-            (What::Resp { args, command: Some(id), is_inline, .. }, Speaks::Resp(resp)) => {
+            (
+                RequestKind::Resp { args, command: Some(id), is_inline, .. },
+                ProtocolState::Resp(resp),
+            ) => {
                 let input = if *is_inline { &self.inline } else { &self.input };
                 let args = Args { input, ranges: &self.ranges[args.clone()] };
                 if !resp.is_authenticated || !id.command().takes(args.len()) {
@@ -227,8 +230,8 @@ impl Turn {
                 }
             }
             // It is refused here: who has the key would take it for this member's word that it may be served.
-            (What::Http { is_let_in: false, .. }, _) => (Scope::Session, false),
-            (What::Http { key, plain, head, .. }, Speaks::Http(_)) => {
+            (RequestKind::Http { is_let_in: false, .. }, _) => (Scope::Session, false),
+            (RequestKind::Http { key, plain, head, .. }, ProtocolState::Http(_)) => {
                 let head = &self.input[head.clone()];
                 let is_read = match plain {
                     Some(plain) => matches!(plain.method, Method::Get | Method::Head),
@@ -241,14 +244,14 @@ impl Turn {
     }
 
     /// Executes a request on keys whose slots this member is primary of.
-    fn execute_here<C: Cells>(
+    fn execute_here<C: ShardLocks>(
         &mut self,
         idx: usize,
-        (read, session): (&Read, &mut Session),
+        (read, session): (&ConnectionInput, &mut Session),
         (slots, is_write): (&[Slot], bool),
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> Result<(), Admission> {
-        let With { cells, node, now, .. } = with;
+        let RouteContext { cells, node, now, .. } = with;
         let shards = slots.iter().map(|&slot| cells.shard_of(slot)).collect();
         let namespace = self.namespace_of((idx, is_write), session, with);
         let mut access = Access::holding(cells, shards);
@@ -310,20 +313,20 @@ impl Turn {
     }
 
     /// Lends what a member was just told of a key, if it wants that and the entry does not end soon.
-    fn lend<C: Cells>(
+    fn lend<C: ShardLocks>(
         &self,
         idx: usize,
         session: &mut Session,
         access: &mut Access<'_, C>,
         (slot, now): (Slot, Now),
     ) {
-        let wants = |guest: &&mut Guest| guest.loan == Loan::Wanted;
+        let wants = |guest: &&mut ForwardedOrigin| guest.loan == Loan::Wanted;
         let Some(guest) = session.guest.as_mut().filter(wants) else { return };
         let what = &self.requests[idx].what;
-        let key = if let What::Resp { args, key: Some(at), namespace, .. } = what {
+        let key = if let RequestKind::Resp { args, key: Some(at), namespace, .. } = what {
             let bytes = &self.input[self.ranges[args.start + 1].clone()];
             Key { namespace: *namespace, bytes, at: *at }
-        } else if let What::Http { head, key, plain: Some(plain), .. } = what {
+        } else if let RequestKind::Http { head, key, plain: Some(plain), .. } = what {
             let bytes = &self.input[head.clone()][plain.key.clone()];
             Key { namespace: plain.namespace, bytes, at: *key }
         } else {
@@ -340,23 +343,23 @@ impl Turn {
     }
 
     /// The namespace that all keys of a request are in, if there are any that are not strict.
-    fn namespace_of<C: Cells>(
+    fn namespace_of<C: ShardLocks>(
         &self,
         (idx, is_write): (usize, bool),
         session: &Session,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> Option<NamespaceId> {
         if with.view.map.is_strict() {
             return None;
         }
         match (&self.requests[idx].what, &session.speaks) {
             // These may touch several databases.
-            (What::Resp { command: Some(CommandId::Exec | CommandId::Copy), .. }, _) => None,
+            (RequestKind::Resp { command: Some(CommandId::Exec | CommandId::Copy), .. }, _) => None,
             // The next round relies on this one, which must be committed in a relaxed namespace too.
-            (What::Resp { command: Some(CommandId::Cluster), .. }, _) if is_write => None,
-            (What::Resp { .. }, Speaks::Resp(resp)) => Some(resp.namespace),
-            (What::Http { plain: Some(plain), .. }, _) => Some(plain.namespace),
-            (What::Http { head, .. }, _) => {
+            (RequestKind::Resp { command: Some(CommandId::Cluster), .. }, _) if is_write => None,
+            (RequestKind::Resp { .. }, ProtocolState::Resp(resp)) => Some(resp.namespace),
+            (RequestKind::Http { plain: Some(plain), .. }, _) => Some(plain.namespace),
+            (RequestKind::Http { head, .. }, _) => {
                 let request = Decoder::new().decode(&self.input[head.clone()]).ok()??;
                 http::namespace_of(&request, with.node)
             }
@@ -367,13 +370,14 @@ impl Turn {
     /// The key of a request, if it has one only.
     fn only_key<'a>(&'a self, idx: usize, session: &Session, node: &NodeState) -> Option<Key<'a>> {
         match (&self.requests[idx].what, &session.speaks) {
-            (What::Resp { args, command: Some(id), is_inline: false, .. }, Speaks::Resp(resp))
-                if id.command().key_words(args.len()).eq([1]) =>
-            {
+            (
+                RequestKind::Resp { args, command: Some(id), is_inline: false, .. },
+                ProtocolState::Resp(resp),
+            ) if id.command().key_words(args.len()).eq([1]) => {
                 let bytes = self.input.get(self.ranges.get(args.start + 1)?.clone())?;
                 Some(Key { namespace: resp.namespace, bytes, at: node.hash_seed.key(bytes) })
             }
-            (What::Http { key, .. }, Speaks::Http(_)) => {
+            (RequestKind::Http { key, .. }, ProtocolState::Http(_)) => {
                 Some(Key { namespace: NamespaceId::DEFAULT, bytes: &[], at: *key })
             }
             _ => None,
@@ -381,7 +385,7 @@ impl Turn {
     }
 
     /// Has the reply since `from` wait until operations are committed, if there are any.
-    pub(super) fn await_commits<C: Cells>(
+    pub(super) fn await_commits<C: ShardLocks>(
         &mut self,
         connection: usize,
         from: (usize, usize),
@@ -398,7 +402,8 @@ impl Turn {
             access.write(slot, |cell, _| cell.wait(slot, gate, ticket, is_write));
         }
         let first_ticket = ticket(self.worker, connection, first);
-        let again = again.map(|(frame, slot)| Box::new(Parts::of_read(frame, first_ticket, slot)));
+        let again =
+            again.map(|(frame, slot)| Box::new(Scatter::of_read(frame, first_ticket, slot)));
         self.wait(from, first, Waits::Commits { left, is_write, again });
     }
 
@@ -446,7 +451,7 @@ impl Turn {
         &mut self,
         connection: usize,
         (from, slot, gate): ((usize, usize), Slot, Option<Seq>),
-        cell: &mut ShardCell,
+        cell: &mut ShardState,
         shard: usize,
     ) {
         self.dirty.insert(shard);
@@ -458,12 +463,12 @@ impl Turn {
     }
 
     /// Has a request wait until it can be executed; one that has waited for too long is told why.
-    fn hold<C: Cells>(
+    fn hold<C: ShardLocks>(
         &mut self,
         idx: usize,
         session: &mut Session,
         why: Fault,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> Step {
         let since = *session.held_since.get_or_insert(with.now.instant);
         if with.now.instant.since(since) < HOLD {
@@ -473,12 +478,12 @@ impl Turn {
     }
 
     /// Tells a client why its request was not executed, or what may have become of it.
-    pub(super) fn refuse<C: Cells>(
+    pub(super) fn refuse<C: ShardLocks>(
         &mut self,
         idx: usize,
         session: &mut Session,
         why: Fault,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) -> Step {
         session.held_since = None;
         // A large value that came for it goes with it: the next request must not find it.
@@ -493,16 +498,19 @@ impl Turn {
     }
 
     /// Ends a request that was answered with an error since `from` instead of being executed, as executing it would have.
-    pub(super) fn end_refused<C: Cells>(
+    pub(super) fn end_refused<C: ShardLocks>(
         &mut self,
         idx: usize,
         session: &mut Session,
         from: (usize, usize),
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) {
-        let Speaks::Resp(resp) = &mut session.speaks else { return };
+        let ProtocolState::Resp(resp) = &mut session.speaks else { return };
         resp.queue = None;
-        if matches!(self.requests[idx].what, What::Resp { command: Some(CommandId::Exec), .. }) {
+        if matches!(
+            self.requests[idx].what,
+            RequestKind::Resp { command: Some(CommandId::Exec), .. }
+        ) {
             forget_watched(resp, &mut Access::each(with.cells));
         }
         if resp.replies != Replies::On {
@@ -516,13 +524,13 @@ impl Turn {
     /// Whether a request wants a head without a body.
     fn is_head(&self, idx: usize) -> bool {
         match &self.requests[idx].what {
-            What::Http { plain: Some(plain), .. } => plain.method == Method::Head,
-            What::Http { head, .. } => self.input[head.clone()].starts_with(b"HEAD "),
-            What::Resp { .. }
-            | What::RespBroken(_)
-            | What::HttpRefused(_)
-            | What::HandOver
-            | What::HttpContinue => false,
+            RequestKind::Http { plain: Some(plain), .. } => plain.method == Method::Head,
+            RequestKind::Http { head, .. } => self.input[head.clone()].starts_with(b"HEAD "),
+            RequestKind::Resp { .. }
+            | RequestKind::RespBroken(_)
+            | RequestKind::HttpRefused(_)
+            | RequestKind::HandOver
+            | RequestKind::HttpContinue => false,
         }
     }
 
@@ -542,7 +550,11 @@ impl Turn {
     }
 
     /// Keeps back what the connection's turn has written, as far as it cannot leave, and hands out what now can.
-    pub(super) fn keep_back<C: Cells>(&mut self, session: &mut Session, with: With<'_, C>) {
+    pub(super) fn keep_back<C: ShardLocks>(
+        &mut self,
+        session: &mut Session,
+        with: RouteContext<'_, C>,
+    ) {
         if !self.waiting.is_empty() || session.backlog.is_some() {
             self.keep(session, with.now.instant);
         }
@@ -559,11 +571,11 @@ impl Turn {
     }
 
     /// Sends what the connection has for other members, and goes on from a round that is over.
-    pub(super) fn advance<C: Cells>(
+    pub(super) fn advance<C: ShardLocks>(
         &mut self,
         session: &mut Session,
         whose: Resume,
-        with: With<'_, C>,
+        with: RouteContext<'_, C>,
     ) {
         while let Some(mut backlog) = session.backlog.take() {
             backlog.resume(whose, with.now.instant, || session.has_room_for_next(&with.node.held));
@@ -582,7 +594,7 @@ impl Turn {
     }
 
     /// Has what the turn's shards want told taken.
-    pub(super) fn settle<C: Cells>(&mut self, cells: &C, now: Now) {
+    pub(super) fn settle<C: ShardLocks>(&mut self, cells: &C, now: Now) {
         for shard in std::mem::take(&mut self.dirty).iter() {
             cells.settle(&mut cells.write(shard), now);
         }
@@ -590,17 +602,17 @@ impl Turn {
 }
 
 /// Whether a client that looks for the nodes of its keys by itself is to be told that the cluster cannot say which they are.
-fn is_down<C: Cells>(session: &Session, with: &With<'_, C>) -> bool {
+fn is_down<C: ShardLocks>(session: &Session, with: &RouteContext<'_, C>) -> bool {
     session.is_cluster_view() && !with.view.has_meta_lease(with.now.instant)
 }
 
 /// Whether a plain write on `slot` may be executed at once on a shard with copies.
 pub(super) fn is_admitted(
-    cell: &ShardCell,
+    cell: &ShardState,
     slot: Slot,
     now: Now,
-    backlog: Option<&Backlog>,
+    backlog: Option<&ReplyQueue>,
 ) -> bool {
-    let may_pass = !backlog.is_some_and(Backlog::is_behind);
+    let may_pass = !backlog.is_some_and(ReplyQueue::is_behind);
     may_pass && cell.may_write(slot, now).is_ok()
 }

@@ -1,6 +1,6 @@
 //! The part of a node that is one of a cluster: the map, the metadata log, members, leases, failover and placement.
 //!
-//! [`Core`] is given the time and an input at a time, and hands back what it wants sent, written and published. It owns
+//! [`Controller`] is given the time and an input at a time, and hands back what it wants sent, written and published. It owns
 //! the [`View`] that the node's shards act on: [`Output::Publish`] hands out a newer one, and [`Input::Applied`] says that
 //! every shard acts on it. Between the two no heartbeat is answered, so that no lease is granted that a shard's fence
 //! does not know of.
@@ -24,8 +24,8 @@ use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::detector::{Beat, Heartbeats, Reaction};
 use ringhold_cluster::failover::neighbors;
-use ringhold_cluster::failover::proposer::{Accuser, REPEAT, RIGHT};
-use ringhold_cluster::leader::Wish;
+use ringhold_cluster::failover::proposer::{FailoverProposer, REPEAT, RIGHT};
+use ringhold_cluster::leader::MigrationOrder;
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{Announcement, NodeName};
 use ringhold_cluster::map::view::{Leases, View};
@@ -189,7 +189,7 @@ pub enum Output {
     /// A wish of the metadata leader to the shards of this node.
     Wish {
         /// The wish.
-        wish: Wish,
+        wish: MigrationOrder,
     },
     /// The registered address of a member is to be dialled, with a new connection.
     Dial {
@@ -218,7 +218,7 @@ pub enum Output {
 }
 
 /// The cluster's part of a node.
-pub struct Core {
+pub struct Controller {
     identity: Identity,
     me: Option<Member>,
     log: Option<MetaLog>,
@@ -232,7 +232,7 @@ pub struct Core {
     /// Heartbeats that came while a view was being applied, of each member the last.
     asked: BTreeMap<Member, Beat>,
     heartbeats: Heartbeats,
-    accuser: Accuser,
+    accuser: FailoverProposer,
     proposals: BTreeMap<Proposal, Instant>,
     leader: Option<(u64, Member)>,
     asked_leader_at: Instant,
@@ -259,7 +259,7 @@ pub struct Core {
     is_superseded: bool,
 }
 
-impl std::fmt::Debug for Core {
+impl std::fmt::Debug for Controller {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Core")
             .field("me", &self.me)
@@ -268,7 +268,7 @@ impl std::fmt::Debug for Core {
     }
 }
 
-impl Core {
+impl Controller {
     /// A node that forms a cluster of itself: it leads its metadata and serves every slot at once.
     #[must_use]
     pub fn found(
@@ -325,7 +325,7 @@ impl Core {
             applied: MapIdx(0),
             asked: BTreeMap::new(),
             heartbeats: Heartbeats::new(now),
-            accuser: Accuser::default(),
+            accuser: FailoverProposer::default(),
             proposals: BTreeMap::new(),
             leader: None,
             asked_leader_at: Instant(0),
@@ -510,7 +510,7 @@ impl Core {
             }
             (Control::Wish { want, batch }, Sender::Member(_)) => {
                 if let Some(primary) = self.me {
-                    out.push(Output::Wish { wish: Wish { primary, want, batch } });
+                    out.push(Output::Wish { wish: MigrationOrder { primary, want, batch } });
                 }
             }
             (Control::Raft { message }, Sender::Voter(id)) => {
@@ -616,7 +616,9 @@ impl Core {
             self.proposals.insert(proposal, now);
             let batch = Batch { slots, as_of };
             let command = match proposal {
-                Proposal::Add { who, stint } => Command::AddReplica { batch, by: me, who, stint },
+                Proposal::Add { who, transfer_id: stint } => {
+                    Command::AddReplica { batch, by: me, who, transfer_id: stint }
+                }
                 Proposal::HandOver { to } => Command::HandOver { batch, by: me, to },
                 Proposal::Remove { victim } => {
                     Command::RemoveReplica { batch, by: me, victim, is_planned: true }

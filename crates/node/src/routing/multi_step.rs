@@ -79,7 +79,7 @@ impl Next {
 
 /// A command between two rounds.
 #[derive(Debug)]
-pub(crate) enum Procedure {
+pub(crate) enum MultiStepCommand {
     /// One member has all its keys and executes it as it is.
     Whole,
     /// `COPY`, `RENAME` or `RENAMENX`.
@@ -90,7 +90,7 @@ pub(crate) enum Procedure {
     Watch(watch::Watching),
 }
 
-impl Procedure {
+impl MultiStepCommand {
     /// Whether a command on `slots`, which this member cannot execute, is a procedure.
     pub(crate) fn is_needed(id: CommandId, slots: &[Slot], session: &RespSession) -> bool {
         use CommandId::{Copy, Exec, MSetNx, Rename, RenameNx, Watch};

@@ -27,7 +27,7 @@ use crate::forward_frame::{Outcome, set_map, set_ticket, ticket_after, ticket_of
 use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
 use crate::output::Output;
 use crate::routing::merge::{Merge, merge, tell_doubt};
-use crate::routing::multi_step::Procedure;
+use crate::routing::multi_step::MultiStepCommand;
 use crate::routing::split::Kind;
 use crate::session::reply_queue::reservation::{Claim, PATIENCE};
 use crate::session::reply_queue::{ACK_TIMEOUT, HOLD, RETRY_EVERY, Words};
@@ -227,7 +227,7 @@ fn is_primary(view: &View, member: Member) -> bool {
 /// A procedure that waits for the answers of a round.
 #[derive(Debug)]
 pub(crate) struct Running {
-    pub(crate) procedure: Procedure,
+    pub(crate) procedure: MultiStepCommand,
     /// The number of its client's connection.
     pub(crate) connection: usize,
     /// Whether the client wants no reply.
@@ -236,7 +236,7 @@ pub(crate) struct Running {
 
 /// The parts of a request, and what makes one reply of their answers.
 #[derive(Debug)]
-pub(crate) struct Parts {
+pub(crate) struct Scatter {
     parts: Vec<Part>,
     merge: Merge,
     /// The map by which those about all slots of a member were sent last: which slots are whose must be the same for all.
@@ -257,7 +257,7 @@ pub(crate) struct Parts {
     awaits_room: Option<(Instant, Instant)>,
 }
 
-impl Parts {
+impl Scatter {
     pub(crate) fn new(parts: Vec<Part>, merge: Merge) -> Self {
         let tickets = parts.len() + newcomers_max(&parts, &merge);
         Self {
@@ -289,7 +289,7 @@ impl Parts {
         Some((self.running?, self.parts.into_iter().map(|part| part.into_answer(words)).collect()))
     }
 
-    /// Gives each part its ticket: `first` and those after it, as many as [`Parts::tickets`].
+    /// Gives each part its ticket: `first` and those after it, as many as [`Scatter::tickets`].
     pub(crate) fn set_tickets(&mut self, first: Ticket) {
         for (number, part) in (0..).zip(&mut self.parts) {
             set_ticket(&mut part.frame, ticket_after(first, number));

@@ -1,7 +1,7 @@
 //! Large values on their way from a client into the store's pages.
 //!
 //! A value of [`STREAMED_LEN_MIN`] bytes and more that is not all there when a turn ends is given its pages at once
-//! ([`ShardCell::begin_large`](crate::shard::ShardCell::begin_large)), and the connection is read straight into
+//! ([`ShardState::begin_large`](crate::shard::ShardCell::begin_large)), and the connection is read straight into
 //! them from then on: the value is never gathered in a buffer, and it is charged to the store while it comes in. Of its
 //! request the connection keeps the part before the value, with a value of no bytes in its place, so that it can be
 //! decoded like any other once the rest has arrived. When there is no room for the value, its bytes are dropped as they
@@ -24,7 +24,7 @@ use ringhold_wire::resp::table::{CommandId, find};
 
 use crate::args::LargeArg;
 use crate::shard::Key;
-use crate::shard::access::{Cells, with_room};
+use crate::shard::access::{ShardLocks, with_room};
 
 /// The shortest value that is received into pages, in bytes.
 pub const STREAMED_LEN_MIN: usize = 64 * 1024;
@@ -50,7 +50,7 @@ pub(crate) struct Incoming {
 
 impl Incoming {
     /// Makes room for a value of `len` bytes of `key`.
-    pub(crate) fn begin<C: Cells>(
+    pub(crate) fn begin<C: ShardLocks>(
         cells: &C,
         key: Key<'_>,
         arg: usize,
@@ -179,7 +179,7 @@ pub(crate) const fn may_be_gathered(id: CommandId) -> bool {
 /// Whether a value for `slot` is put into pages of this node as it comes; one that another member is to have is gathered
 /// and sent there whole, and so is the one of a command whose other keys may be elsewhere.
 #[must_use]
-pub fn is_received_here<C: Cells>(cells: &C, slot: Slot, has_others: bool) -> bool {
+pub fn is_received_here<C: ShardLocks>(cells: &C, slot: Slot, has_others: bool) -> bool {
     let cell = cells.read(cells.shard_of(slot));
     cell.is_alone() || !has_others && cell.is_ours(slot)
 }
@@ -199,7 +199,7 @@ pub struct Body {
 
 impl Body {
     /// The body of a request on `key`; `len`: its length in bytes, if that is known.
-    pub fn begin<C: Cells>(cells: &C, key: Key<'_>, len: Option<usize>, now: Now) -> Self {
+    pub fn begin<C: ShardLocks>(cells: &C, key: Key<'_>, len: Option<usize>, now: Now) -> Self {
         let Key { namespace, at, .. } = key;
         let mut cell = cells.write(cells.shard_of(at.slot));
         let pages = with_room(cells, &mut cell, now, |cell| {
@@ -210,7 +210,7 @@ impl Body {
 
     /// Takes the next bytes. False when there is no room for them: the request can be answered, whatever else comes.
     #[must_use]
-    pub fn write<C: Cells>(&mut self, cells: &C, bytes: &[u8], now: Now) -> bool {
+    pub fn write<C: ShardLocks>(&mut self, cells: &C, bytes: &[u8], now: Now) -> bool {
         let len = self.filled.saturating_add(bytes.len());
         let Ok(pages) = &mut self.pages else { return false };
         if len > pages.len() {

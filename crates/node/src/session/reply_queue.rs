@@ -28,7 +28,7 @@ use crate::error::Fault;
 use crate::forward_frame::Outcome;
 use crate::output::{Insert, Output};
 use crate::routing::scatter::DESERTED;
-pub(crate) use crate::routing::scatter::{About, Part, Parts, Route, Running};
+pub(crate) use crate::routing::scatter::{About, Part, Route, Running, Scatter};
 use reservation::ANSWERS_LEN_MAX;
 pub(crate) use reservation::{Claim, Resume};
 
@@ -58,7 +58,7 @@ pub(crate) enum Waits {
         is_write: bool,
         /// The request of a read, for the next primary: should this member cease to be the primary before, what was read is
         /// void.
-        again: Option<Box<Parts>>,
+        again: Option<Box<Scatter>>,
     },
     /// That writes are committed, a ticket each: their replies are alike, and follow one another.
     Writes {
@@ -68,7 +68,7 @@ pub(crate) enum Waits {
         missing: u64,
     },
     /// That other members have answered, a ticket for each part.
-    Others(Box<Parts>),
+    Others(Box<Scatter>),
 }
 
 impl Waits {
@@ -87,11 +87,11 @@ impl Waits {
         if let Self::Writes { count, .. } = self { *count as usize } else { 1 }
     }
 
-    fn others(&self) -> Option<&Parts> {
+    fn others(&self) -> Option<&Scatter> {
         if let Self::Others(parts) = self { Some(parts) } else { None }
     }
 
-    fn others_mut(&mut self) -> Option<&mut Parts> {
+    fn others_mut(&mut self) -> Option<&mut Scatter> {
         if let Self::Others(parts) = self { Some(parts) } else { None }
     }
 
@@ -199,7 +199,7 @@ impl Reply {
 
 /// The replies of one connection, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Backlog {
+pub(crate) struct ReplyQueue {
     replies: VecDeque<Reply>,
     text: VecDeque<u8>,
     /// How many replies the rows are.
@@ -222,7 +222,7 @@ pub(crate) trait Words {
     fn fault(&self, fault: Fault, is_head: bool, out: &mut Output);
 }
 
-impl Backlog {
+impl ReplyQueue {
     /// Whether the connection has to wait until replies have left.
     pub(crate) fn is_crowded(&self) -> bool {
         self.count >= REPLIES_MAX
@@ -258,7 +258,7 @@ impl Backlog {
         self.has_asked() || self.is_crowded()
     }
 
-    fn others(&self) -> impl Iterator<Item = &Parts> {
+    fn others(&self) -> impl Iterator<Item = &Scatter> {
         let pending = self.replies.iter().filter(|reply| !reply.is_over());
         pending.filter_map(|reply| reply.waiting.waits.others())
     }
@@ -271,14 +271,14 @@ impl Backlog {
 
     /// Whether a request on several slots is with other members, or one goes on in rounds: what follows it waits.
     pub(crate) fn is_spread(&self) -> bool {
-        self.has_asked() && self.others().any(Parts::are_spread)
+        self.has_asked() && self.others().any(Scatter::are_spread)
     }
 
     /// Whether a command in rounds, or a write in parts, is under way. Nothing is executed behind one, so it is the last.
     pub(crate) fn must_go_on(&self) -> bool {
         let Some(last) = self.replies.back() else { return false };
         let is_open =
-            |parts: &Parts| parts.are_round() || !last.is_over() && parts.are_divided_write();
+            |parts: &Scatter| parts.are_round() || !last.is_over() && parts.are_divided_write();
         last.waiting.waits.others().is_some_and(is_open)
     }
 
@@ -454,7 +454,7 @@ impl Backlog {
         }
         while let Some(at) = self.replies.iter().position(|reply| !reply.is_over())
             && now.since(self.replies[at].since) >= ACK_TIMEOUT
-            && !self.replies[at].waiting.waits.others().is_some_and(Parts::are_put_off)
+            && !self.replies[at].waiting.waits.others().is_some_and(Scatter::are_put_off)
         {
             if let Waits::Writes { .. } = self.replies[at].waiting.waits {
                 // Some of them may be over.
@@ -472,13 +472,13 @@ impl Backlog {
         }
     }
 
-    /// Takes out the round of a procedure, if there is one and it is over. To be called before [`Backlog::leave`].
+    /// Takes out the round of a procedure, if there is one and it is over. To be called before [`ReplyQueue::leave`].
     #[inline]
-    pub(crate) fn take_round(&mut self) -> Option<Box<Parts>> {
+    pub(crate) fn take_round(&mut self) -> Option<Box<Scatter>> {
         if !self.has_asked() {
             return None;
         }
-        let is_round = |reply: &Reply| reply.waiting.waits.others().is_some_and(Parts::are_round);
+        let is_round = |reply: &Reply| reply.waiting.waits.others().is_some_and(Scatter::are_round);
         let reply = self.replies.pop_back_if(|reply| is_round(reply) && reply.is_over())?;
         self.count -= 1;
         self.asked -= 1;
@@ -490,7 +490,7 @@ impl Backlog {
 
     /// When to look at it again, whatever comes.
     pub(crate) fn care_at(&self, now: Instant) -> Option<Instant> {
-        if self.has_asked() && self.others().any(Parts::are_to_be_sent) {
+        if self.has_asked() && self.others().any(Scatter::are_to_be_sent) {
             return Some(now.after(RETRY_EVERY));
         }
         let oldest = self.replies.iter().find(|reply| !reply.is_over())?;

@@ -10,36 +10,37 @@ use ringhold_wire::resp::Protocol;
 
 use super::http::HttpSession;
 use super::resp::RespSession;
-use super::{Answering, Guest, Loan, Session, Speaks};
-use crate::buffer_budget::Held;
+use super::{Answering, ForwardedOrigin, Loan, ProtocolState, Session};
+use crate::buffer_budget::BufferBudget;
 use crate::client_registry::ClientRecord;
 use crate::commands::{self, http};
 use crate::error::Fault;
-use crate::forward_frame::{Ask, Language, Outcome, SHORT_LEN_MAX};
+use crate::forward_frame::{ForwardedRequest, Language, Outcome, SHORT_LEN_MAX};
 use crate::output::Output;
-use crate::session::reply_queue::{Backlog, Claim, Progress, RETRY_EVERY, Words};
+use crate::session::reply_queue::{Claim, Progress, RETRY_EVERY, ReplyQueue, Words};
 use crate::state::NodeState;
 
 impl Session {
     /// The session of one request that another member sent for one of its clients. `record` is that of all such.
     #[must_use]
-    pub fn guest(from: Member, ask: &Ask<'_>, record: Arc<ClientRecord>) -> Self {
+    pub fn guest(from: Member, ask: &ForwardedRequest<'_>, record: Arc<ClientRecord>) -> Self {
         let speaks = match ask.language {
             Language::Http => {
-                Speaks::Http(HttpSession { is_trusted: true, ..HttpSession::default() })
+                ProtocolState::Http(HttpSession { is_trusted: true, ..HttpSession::default() })
             }
             language @ (Language::Resp2 | Language::Resp3) => {
                 let mut resp = RespSession::new(record, false);
                 resp.namespace = ask.namespace;
                 resp.protocol =
                     if language == Language::Resp3 { Protocol::Three } else { Protocol::Two };
-                Speaks::Resp(resp)
+                ProtocolState::Resp(resp)
             }
         };
         let mut session = Self::new(speaks);
         let loan = if ask.wants_loan { Loan::Wanted } else { Loan::No };
         let answering = Answering::Repeatable;
-        session.guest = Some(Guest { from, map: ask.map, elsewhere: None, loan, answering });
+        session.guest =
+            Some(ForwardedOrigin { from, map: ask.map, elsewhere: None, loan, answering });
         session.leftover = ask.bytes.to_vec();
         session
     }
@@ -49,7 +50,7 @@ impl Session {
     pub fn of_node(record: Arc<ClientRecord>, namespace: NamespaceId) -> Self {
         let mut resp = RespSession::new(record, false);
         resp.namespace = namespace;
-        Self::new(Speaks::Resp(resp))
+        Self::new(ProtocolState::Resp(resp))
     }
 
     /// What came of a guest's request, given the answer that was written; `None`: it is not there yet.
@@ -70,7 +71,7 @@ impl Session {
     /// Whether its client is told where keys of other members are, instead of being served.
     #[must_use]
     pub fn is_cluster_view(&self) -> bool {
-        matches!(&self.speaks, Speaks::Resp(resp) if resp.is_cluster_view)
+        matches!(&self.speaks, ProtocolState::Resp(resp) if resp.is_cluster_view)
     }
 
     /// Whether answers of it cannot leave yet: until they have, its connection stays.
@@ -80,7 +81,7 @@ impl Session {
     }
 
     /// Whether a command of it would be left half done if it ended now. While its client takes no answers, or is gone, it is
-    /// to be given to [`crate::dispatch::Turn::go_on`] whenever it is to be looked at.
+    /// to be given to [`crate::dispatch::RequestBatch::go_on`] whenever it is to be looked at.
     #[must_use]
     pub fn must_go_on(&self) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| backlog.must_go_on())
@@ -102,7 +103,7 @@ impl Session {
         number: u32,
         map: MapIdx,
         outcome: Outcome<'_>,
-        account: &Held,
+        account: &BufferBudget,
     ) -> bool {
         match outcome {
             Outcome::Done(bytes) | Outcome::Lent(_, bytes) if bytes.len() > SHORT_LEN_MAX => {
@@ -120,7 +121,7 @@ impl Session {
         number: u32,
         map: MapIdx,
         bytes: &[u8],
-        account: &Held,
+        account: &BufferBudget,
     ) -> bool {
         let Some(mut backlog) = self.backlog.take() else { return false };
         let outcome = match backlog.claim(number, map, bytes.len()) {
@@ -143,7 +144,7 @@ impl Session {
     }
 
     /// Whether it may hold the reply that leaves next, however long that is.
-    pub(crate) fn has_room_for_next(&mut self, account: &Held) -> bool {
+    pub(crate) fn has_room_for_next(&mut self, account: &BufferBudget) -> bool {
         !account.is_full() || self.go_first(account)
     }
 
@@ -157,7 +158,7 @@ impl Session {
         self.in_backlog(|backlog| backlog.lose(member))
     }
 
-    fn in_backlog(&mut self, act: impl FnOnce(&mut Backlog) -> bool) -> bool {
+    fn in_backlog(&mut self, act: impl FnOnce(&mut ReplyQueue) -> bool) -> bool {
         self.backlog.as_mut().is_some_and(|backlog| act(backlog))
     }
 
@@ -187,8 +188,8 @@ impl<'a> SessionWords<'a> {
     /// Those that `session` understands; `is_led`: there is a majority that decides who serves a slot.
     pub(crate) fn of(session: &Session, node: &'a NodeState, is_led: bool) -> Self {
         let protocol = match &session.speaks {
-            Speaks::Resp(resp) => Some(resp.protocol),
-            Speaks::Http(_) => None,
+            ProtocolState::Resp(resp) => Some(resp.protocol),
+            ProtocolState::Http(_) => None,
         };
         Self { protocol, node, is_led }
     }

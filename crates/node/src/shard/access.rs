@@ -1,6 +1,6 @@
 //! How a request reaches the shards that it needs.
 //!
-//! [`Cells`] is what the edge provides: the node's [`ShardCell`]s behind locks (or behind nothing, in a
+//! [`ShardLocks`] is what the edge provides: the node's [`ShardState`]s behind locks (or behind nothing, in a
 //! simulator). [`Access`] is what command execution is given: it takes a shard for one key at a time, or
 //! holds all shards of a multi-key command or a transaction at once.
 //!
@@ -17,17 +17,17 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
 use crate::forward_frame::Length;
-use crate::shard::ShardCell;
-use crate::shard::slot_walk::Tour;
+use crate::shard::ShardState;
+use crate::shard::slot_walk::SlotWalk;
 
 /// The node's shards, each behind its lock.
-pub trait Cells: 'static {
+pub trait ShardLocks: 'static {
     /// Shared access to a cell.
-    type Read<'a>: Deref<Target = ShardCell>
+    type Read<'a>: Deref<Target = ShardState>
     where
         Self: 'a;
     /// Exclusive access to a cell.
-    type Write<'a>: DerefMut<Target = ShardCell>
+    type Write<'a>: DerefMut<Target = ShardState>
     where
         Self: 'a;
 
@@ -42,7 +42,7 @@ pub trait Cells: 'static {
 
     /// Takes what `cell` wants sent to other members, and told to those whose replies wait. To be called after each step
     /// of a shard with copies, under its lock: so the messages about a slot leave in the slot's order.
-    fn settle(&self, cell: &mut ShardCell, now: Now);
+    fn settle(&self, cell: &mut ShardState, now: Now);
 
     /// Sends a frame of [`crate::forward_frame`] to another member.
     fn send_request(&self, to: Member, frame: Vec<u8>);
@@ -74,12 +74,12 @@ pub trait Cells: 'static {
 }
 
 /// The shards that one command works on.
-pub struct Access<'c, C: Cells> {
+pub struct Access<'c, C: ShardLocks> {
     cells: &'c C,
     /// Cells held for the whole command, in ascending order; empty: each key takes its own.
     held: Vec<(usize, C::Write<'c>)>,
     /// What decides which slots a command that names no key works on; `None`: all that this member answers for.
-    tour: Option<Tour<'c>>,
+    tour: Option<SlotWalk<'c>>,
     /// What was done beside reading and writing single entries, in bytes that were touched.
     effort: u64,
 }
@@ -87,14 +87,14 @@ pub struct Access<'c, C: Cells> {
 /// What a look at a slot or at an entry on the way through all of them counts, in bytes.
 const VISIT_EFFORT: u64 = 128;
 
-impl<C: Cells> std::fmt::Debug for Access<'_, C> {
+impl<C: ShardLocks> std::fmt::Debug for Access<'_, C> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let held: Vec<usize> = self.held.iter().map(|(idx, _)| *idx).collect();
         f.debug_struct("Access").field("held", &held).finish_non_exhaustive()
     }
 }
 
-impl<'c, C: Cells> Access<'c, C> {
+impl<'c, C: ShardLocks> Access<'c, C> {
     /// Access that takes each key's shard when it is needed.
     #[inline]
     pub fn each(cells: &'c C) -> Self {
@@ -102,12 +102,12 @@ impl<'c, C: Cells> Access<'c, C> {
     }
 
     /// Access of a command that names no key, on a member of a cluster.
-    pub(crate) fn touring(cells: &'c C, tour: Tour<'c>) -> Self {
+    pub(crate) fn touring(cells: &'c C, tour: SlotWalk<'c>) -> Self {
         Self { cells, held: Vec::new(), tour: Some(tour), effort: 0 }
     }
 
     /// What became of such a command.
-    pub(crate) fn end_tour(&mut self) -> Option<Tour<'c>> {
+    pub(crate) fn end_tour(&mut self) -> Option<SlotWalk<'c>> {
         self.tour.take()
     }
 
@@ -159,12 +159,12 @@ impl<'c, C: Cells> Access<'c, C> {
     }
 
     /// Reads every shard, one after another.
-    pub fn read_each(&self, read: impl FnMut(&ShardCell)) {
+    pub fn read_each(&self, read: impl FnMut(&ShardState)) {
         self.read_slowly(read, || {});
     }
 
     /// The same; `pause` is called after each, when it is locked no longer.
-    pub fn read_slowly(&self, mut read: impl FnMut(&ShardCell), mut pause: impl FnMut()) {
+    pub fn read_slowly(&self, mut read: impl FnMut(&ShardState), mut pause: impl FnMut()) {
         for idx in 0..self.cells.count() {
             match self.held.iter().find(|(held, _)| *held == idx) {
                 Some((_, cell)) => read(cell),
@@ -183,7 +183,7 @@ impl<'c, C: Cells> Access<'c, C> {
     /// Reads the shard of `slot` for a command that names no key; `None`: another member answers for the slot, or nobody may
     /// now.
     #[inline]
-    pub fn visit<R>(&mut self, slot: Slot, read: impl FnOnce(&ShardCell) -> R) -> Option<R> {
+    pub fn visit<R>(&mut self, slot: Slot, read: impl FnOnce(&ShardState) -> R) -> Option<R> {
         let Some(mut tour) = self.tour.take() else {
             return self.read(slot, |cell| cell.is_ours(slot).then(|| read(cell)));
         };
@@ -202,7 +202,7 @@ impl<'c, C: Cells> Access<'c, C> {
     }
 
     /// Calls `change` with each slot that this member answers for and its shard, one shard after another.
-    pub fn change_each(&mut self, mut change: impl FnMut(&mut ShardCell, Slot)) {
+    pub fn change_each(&mut self, mut change: impl FnMut(&mut ShardState, Slot)) {
         let mut tour = self.tour.take();
         for idx in 0..self.cells.count() {
             self.write_shard(idx, |cell, _| {
@@ -229,7 +229,7 @@ impl<'c, C: Cells> Access<'c, C> {
 
     /// Reads the shard of `slot`.
     #[inline]
-    pub fn read<R>(&self, slot: Slot, read: impl FnOnce(&ShardCell) -> R) -> R {
+    pub fn read<R>(&self, slot: Slot, read: impl FnOnce(&ShardState) -> R) -> R {
         let idx = self.cells.shard_of(slot);
         if self.held.is_empty() {
             return read(&self.cells.read(idx));
@@ -242,12 +242,12 @@ impl<'c, C: Cells> Access<'c, C> {
 
     /// Changes the shard of `slot`, with every cell of the node at hand for finding room.
     #[inline]
-    pub fn write<R>(&mut self, slot: Slot, write: impl FnOnce(&mut ShardCell, &C) -> R) -> R {
+    pub fn write<R>(&mut self, slot: Slot, write: impl FnOnce(&mut ShardState, &C) -> R) -> R {
         self.write_shard(self.cells.shard_of(slot), write)
     }
 
     #[inline]
-    fn write_shard<R>(&mut self, idx: usize, write: impl FnOnce(&mut ShardCell, &C) -> R) -> R {
+    fn write_shard<R>(&mut self, idx: usize, write: impl FnOnce(&mut ShardState, &C) -> R) -> R {
         if self.held.is_empty() {
             return write(&mut self.cells.write(idx), self.cells);
         }
@@ -271,11 +271,11 @@ const ROOM_MISSES_MAX: usize = 8;
 ///
 /// What `attempt` says last; [`UpdateError::Full`] when no room could be made.
 #[inline]
-pub fn with_room<C: Cells, R>(
+pub fn with_room<C: ShardLocks, R>(
     cells: &C,
-    cell: &mut ShardCell,
+    cell: &mut ShardState,
     now: Now,
-    mut attempt: impl FnMut(&mut ShardCell) -> Result<R, UpdateError>,
+    mut attempt: impl FnMut(&mut ShardState) -> Result<R, UpdateError>,
 ) -> Result<R, UpdateError> {
     match attempt(cell) {
         Err(UpdateError::NeedRoom { shard }) => make_room(cells, cell, now, shard, &mut attempt),
@@ -284,12 +284,12 @@ pub fn with_room<C: Cells, R>(
 }
 
 #[cold]
-fn make_room<C: Cells, R>(
+fn make_room<C: ShardLocks, R>(
     cells: &C,
-    cell: &mut ShardCell,
+    cell: &mut ShardState,
     now: Now,
     first: usize,
-    attempt: &mut impl FnMut(&mut ShardCell) -> Result<R, UpdateError>,
+    attempt: &mut impl FnMut(&mut ShardState) -> Result<R, UpdateError>,
 ) -> Result<R, UpdateError> {
     let (mut shard, mut misses) = (first, 0);
     for _ in 0..ROOM_ROUNDS_MAX {

@@ -2,12 +2,17 @@
 
 use ringhold_types::time::Now;
 
-use super::{Order, ShardCell};
-use crate::shard::invalidation::{Marks, News};
+use super::{Order, ShardState};
+use crate::shard::invalidation::{Invalidations, Marks};
 
-impl ShardCell {
+impl ShardState {
     /// Tells what was changed since the question `since`, and which slots can be read here; notes the present question, `number`.
-    pub(crate) fn tell_changes(&mut self, (since, number): (u64, u64), now: Now, news: &mut News) {
+    pub(crate) fn tell_changes(
+        &mut self,
+        (since, number): (u64, u64),
+        now: Now,
+        news: &mut Invalidations,
+    ) {
         let (slots, shards_log2) = (self.log.versions.len(), self.log.shards_log2);
         let begin = || Box::new(Marks::new(slots, shards_log2, number));
         let marks = self.log.marks.get_or_insert_with(begin);

@@ -24,7 +24,7 @@ use ringhold_store::entry::Change;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 
-use crate::shard::access::Cells;
+use crate::shard::access::ShardLocks;
 
 /// The parts of a slot, by which its keys are told; a mask of them is a byte.
 pub const PARTS: usize = 8;
@@ -72,7 +72,7 @@ impl FromStr for Position {
 
 /// What a client is told.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct News {
+pub struct Invalidations {
     /// The cluster that the node is a member of. What others serve says nothing of its keys.
     pub cluster: ClusterId,
     /// What to name in the next question.
@@ -85,7 +85,7 @@ pub struct News {
     pub changed: Vec<(Slot, u8)>,
 }
 
-impl Encode for News {
+impl Encode for Invalidations {
     fn encode(&self, out: &mut Vec<u8>) {
         out.extend([FORMAT, u8::from(self.is_gap)]);
         self.cluster.0.encode(out);
@@ -100,7 +100,7 @@ impl Encode for News {
     }
 }
 
-impl Decode for News {
+impl Decode for Invalidations {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         match u8::decode(reader)? {
             FORMAT => {}
@@ -143,14 +143,15 @@ impl Questions {
     /// Answers a client of a member of `cluster` whose question before was `since`, if it had one. `now` was read after this one came.
     pub fn answer(
         &self,
-        (cells, cluster): (&impl Cells, ClusterId),
+        (cells, cluster): (&impl ShardLocks, ClusterId),
         since: Option<Position>,
         now: Now,
-    ) -> News {
+    ) -> Invalidations {
         let number = self.last.fetch_add(1, Ordering::Relaxed) + 1;
         let next = Position { process: self.process, number };
         let since = since.filter(|since| since.process == self.process && since.number < number);
-        let mut news = News { cluster, next, is_gap: since.is_none(), ..News::default() };
+        let mut news =
+            Invalidations { cluster, next, is_gap: since.is_none(), ..Invalidations::default() };
         let since = since.map_or(0, |since| since.number);
         for idx in 0..cells.count() {
             cells.write(idx).tell_changes((since, number), now, &mut news);

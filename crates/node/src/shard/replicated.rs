@@ -31,7 +31,7 @@ use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now, UnixTime};
 use smallvec::SmallVec;
 
-use super::{CellLog, Order, ShardCell};
+use super::{CellLog, Order, ShardState};
 use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::{self, Effect, Plain, VERSION_MAX, Writer};
 use crate::shard::fill_leases::Grant;
@@ -310,7 +310,7 @@ impl Copied {
     }
 }
 
-impl ShardCell {
+impl ShardState {
     /// Makes this shard's slots copies of a cluster's: from now on they are to this member what its views say.
     pub fn copy(&mut self, mut replicas: Replicas, content_types: Arc<ContentTypes>) {
         let share = self.shard.limit() / TAILS_PART / self.shard.count();
@@ -381,7 +381,7 @@ impl ShardCell {
         self.copied_mut().map(|copied| &mut copied.out)
     }
 
-    /// Begins a step: the changes of `slot` until [`ShardCell::end_step`] are one operation.
+    /// Begins a step: the changes of `slot` until [`ShardState::end_step`] are one operation.
     pub fn begin_step(&mut self, slot: Slot) {
         if let Some(copied) = self.copied_mut() {
             assert!(copied.step.is_none(), "one step is executed at a time");
@@ -508,7 +508,7 @@ impl ShardCell {
 }
 
 #[cfg(test)]
-impl ShardCell {
+impl ShardState {
     /// Has the clock of `slot` be ahead of the node's, as after a primary whose clock was.
     pub(crate) fn put_ahead(&mut self, slot: Slot, now: Now, by_us: u64) {
         self.with_copies(now, |_, store, _| {

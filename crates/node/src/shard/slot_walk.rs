@@ -10,11 +10,11 @@ use ringhold_types::id::Seq;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
-use crate::shard::ShardCell;
+use crate::shard::ShardState;
 
 /// One command on its way through the slots.
 #[derive(Debug)]
-pub(crate) struct Tour<'a> {
+pub(crate) struct SlotWalk<'a> {
     view: &'a View,
     now: Now,
     is_write: bool,
@@ -24,7 +24,7 @@ pub(crate) struct Tour<'a> {
     pub(crate) gates: Vec<(Slot, Seq)>,
 }
 
-impl<'a> Tour<'a> {
+impl<'a> SlotWalk<'a> {
     /// A command that has not begun; it is about the slots that `view` gives this member.
     pub(crate) fn new(view: &'a View, now: Now, is_write: bool) -> Self {
         Self { view, now, is_write, refused: None, gates: Vec::new() }
@@ -36,7 +36,7 @@ impl<'a> Tour<'a> {
     }
 
     /// Whether it may work on `slot`, of the shard `cell`, until that is let go.
-    pub(crate) fn enter(&mut self, cell: &ShardCell, slot: Slot) -> bool {
+    pub(crate) fn enter(&mut self, cell: &ShardState, slot: Slot) -> bool {
         if !self.has(slot) {
             return false;
         }
@@ -46,14 +46,14 @@ impl<'a> Tour<'a> {
     }
 
     /// Finds out whether it may work on all slots of a shard.
-    pub(crate) fn look_at(&mut self, cell: &ShardCell) {
+    pub(crate) fn look_at(&mut self, cell: &ShardState) {
         for slot in cell.slots() {
             self.enter(cell, slot);
         }
     }
 
     /// Notes that a reply about `slot` as it is now will be given.
-    pub(crate) fn leave(&mut self, cell: &ShardCell, slot: Slot) {
+    pub(crate) fn leave(&mut self, cell: &ShardState, slot: Slot) {
         self.gates.extend(cell.gate(slot, None, &[]).map(|gate| (slot, gate)));
     }
 }

@@ -6,11 +6,11 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
-use super::{Key, ShardCell};
+use super::{Key, ShardState};
 use crate::shard::watch::{DETACHED_MAX, DETACHED_MIN, Issuer, Token};
 
-impl ShardCell {
-    /// Begins to watch `key`: the token to ask [`ShardCell::is_changed`] with.
+impl ShardState {
+    /// Begins to watch `key`: the token to ask [`ShardState::is_changed`] with.
     pub fn watch(&mut self, key: Key<'_>, now: Now) -> Token {
         let is_present = matches!(self.peek(key, now), Lookup::Hit(_));
         let stamp = self.log.watches.add(key.namespace, key.at, is_present);

@@ -10,7 +10,7 @@ use ringhold_types::slot::Slot;
 
 use super::World;
 use crate::commands::keyspace::KEYS_STEP;
-use crate::shard::access::Cells as _;
+use crate::shard::access::ShardLocks as _;
 
 /// 2027-01-15, the time of a [`World`], in seconds.
 const NOW_S: u64 = 1_800_000_000;

@@ -8,7 +8,7 @@ use ringhold_wire::resp::table::find;
 
 use super::*;
 use crate::args::Args;
-use crate::routing::multi_step::{Next, Placement, Procedure};
+use crate::routing::multi_step::{MultiStepCommand, Next, Placement};
 use crate::session::queue::Queue;
 use crate::session::resp::RespSession;
 use crate::shard::Key;
@@ -80,10 +80,11 @@ impl Cluster {
         let queue = queue_of(line);
         let command = queue.iter().next().expect("a command");
         let placement = Placement { seed: hash_seed(), primary_of };
-        let (mut procedure, mut next) = match Procedure::begin(command, &self.client, placement) {
-            Ok(begun) => begun,
-            Err(failure) => return format!("-{}", failure.0),
-        };
+        let (mut procedure, mut next) =
+            match MultiStepCommand::begin(command, &self.client, placement) {
+                Ok(begun) => begun,
+                Err(failure) => return format!("-{}", failure.0),
+            };
         let mut events = events.iter().copied();
         loop {
             let requests = match next {

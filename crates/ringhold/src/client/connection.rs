@@ -61,9 +61,9 @@ impl Language {
 
 /// Reads a connection's answers.
 #[derive(Debug)]
-enum Ear {
-    Http(http::Ear),
-    Resp(Box<resp::Ear>),
+enum ResponseDecoder {
+    Http(http::HttpDecoder),
+    Resp(Box<resp::RespDecoder>),
 }
 
 /// An answer that has come whole.
@@ -145,10 +145,11 @@ impl Pipe {
         told: impl FnOnce(Result<(), &Arc<str>>) + Send + 'static,
     ) {
         let (ear, out) = match language {
-            Language::Http { .. } => (Ear::Http(http::Ear::new()), Vec::new()),
-            Language::Resp { greeting } => {
-                (Ear::Resp(Box::new(resp::Ear::new(!greeting.is_empty()))), greeting.clone())
-            }
+            Language::Http { .. } => (ResponseDecoder::Http(http::HttpDecoder::new()), Vec::new()),
+            Language::Resp { greeting } => (
+                ResponseDecoder::Resp(Box::new(resp::RespDecoder::new(!greeting.is_empty()))),
+                greeting.clone(),
+            ),
         };
         let mut state = self.state.lock();
         if state.ended.is_none() {
@@ -333,7 +334,7 @@ struct Task {
     /// What of `input` is not decoded: from here, to there.
     start: usize,
     end: usize,
-    ear: Ear,
+    ear: ResponseDecoder,
     beat: Duration,
     /// Runs while somebody waits.
     next_beat: Option<Pin<Box<Sleep>>>,
@@ -342,7 +343,7 @@ struct Task {
 }
 
 impl Task {
-    fn new((stream, ear): (TcpStream, Ear), shared: Shared, beat: Duration) -> Self {
+    fn new((stream, ear): (TcpStream, ResponseDecoder), shared: Shared, beat: Duration) -> Self {
         Self {
             stream,
             shared,
@@ -454,8 +455,8 @@ impl Task {
             let kind = self.waiting.front().map(|waiter| waiter.kind);
             let bytes = &self.input[self.start..self.end];
             let (used, said) = match &mut self.ear {
-                Ear::Http(ear) => ear.hear(bytes, kind.ok_or_else(End::unasked)?)?,
-                Ear::Resp(ear) => ear.hear(bytes, kind)?,
+                ResponseDecoder::Http(ear) => ear.hear(bytes, kind.ok_or_else(End::unasked)?)?,
+                ResponseDecoder::Resp(ear) => ear.hear(bytes, kind)?,
             };
             self.start += used;
             match said {
@@ -469,7 +470,7 @@ impl Task {
 
     /// The node has closed: a body may end with that.
     fn closed(&mut self) -> Result<(), End> {
-        let said = if let Ear::Http(ear) = &mut self.ear { ear.closed() } else { None };
+        let said = if let ResponseDecoder::Http(ear) = &mut self.ear { ear.closed() } else { None };
         said.map_or(Ok(()), |said| self.hand_out(said))
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use ringhold_node::limits::HOT;
+use ringhold_node::limits::HOT_KEY_MARKER;
 use ringhold_node::shard::content_types::ABSENT;
 use ringhold_types::entry::Version;
 use ringhold_wire::http::encode::Head as Fields;
@@ -148,13 +148,13 @@ impl Partial {
 
 /// Reads the answers of a connection.
 #[derive(Debug)]
-pub(super) struct Ear {
+pub(super) struct HttpDecoder {
     head: Decoder,
     last: RepeatAnswer,
     partial: Option<Partial>,
 }
 
-impl Ear {
+impl HttpDecoder {
     pub(super) const fn new() -> Self {
         Self { head: Decoder::new(), last: RepeatAnswer::new(), partial: None }
     }
@@ -211,8 +211,9 @@ pub(super) fn answer_of(head: &Head<'_>, kind: Kind) -> Answer {
     match kind {
         Kind::Put => answer.version = version_of(head),
         Kind::ValueAndHeat => {
-            answer.is_hot =
-                head.field("cache-status").is_some_and(|it| it.ends_with(HOT.as_bytes()));
+            answer.is_hot = head
+                .field("cache-status")
+                .is_some_and(|it| it.ends_with(HOT_KEY_MARKER.as_bytes()));
         }
         Kind::Entry => {
             answer = answer.with_ttl(ttl_of(head));

@@ -8,7 +8,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use ringhold_cluster::codec::Decode as _;
-use ringhold_node::shard::invalidation::{News, Position};
+use ringhold_node::shard::invalidation::{Invalidations, Position};
 use ringhold_types::slot::Slot;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -109,7 +109,7 @@ fn is_known(inner: &Inner, link: &Arc<Link>) -> bool {
 }
 
 /// Asks a node what was changed since an answer before.
-async fn news(link: &Link, since: Option<Position>) -> Result<News, Without> {
+async fn news(link: &Link, since: Option<Position>) -> Result<Invalidations, Without> {
     let since = since.map(|since| format!("?since={since}")).unwrap_or_default();
     // On a connection of its own: the others are for requests on keys.
     let request = Request { is_held: true, ..Request::read(PATH, &since) };
@@ -118,7 +118,7 @@ async fn news(link: &Link, since: Option<Position>) -> Result<News, Without> {
     let answer = reply.over().await.map_err(|_| Without::Answer)?;
     link.give_back(pipe);
     match answer.status {
-        200 => News::from_bytes(&answer.body).map_err(|_| Without::Sense),
+        200 => Invalidations::from_bytes(&answer.body).map_err(|_| Without::Sense),
         500.. => Err(Without::Answer),
         _ => Err(Without::Sense),
     }

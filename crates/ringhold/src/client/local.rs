@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use ringhold_node::session::Session;
 use ringhold_node::shard::Key;
-use ringhold_node::shard::access::Cells as _;
+use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_node::stats::Counter;
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_types::entry::ContentType;

@@ -16,7 +16,7 @@ use bytes::Bytes;
 use quick_cache::sync::Cache;
 use quick_cache::{Equivalent, Weighter};
 use ringhold_node::client_policy::{Freshness, Reading, Writing};
-use ringhold_node::shard::invalidation::News;
+use ringhold_node::shard::invalidation::Invalidations;
 use ringhold_types::time::Instant;
 use tokio::sync::Notify;
 
@@ -220,7 +220,7 @@ impl Near {
     }
 
     /// Takes what a node answers to the question that was sent at `asked`, and whether it had answered one before.
-    pub(super) fn learn(&self, asked: Instant, news: &News, is_first: bool) {
+    pub(super) fn learn(&self, asked: Instant, news: &Invalidations, is_first: bool) {
         self.freshness.learn(asked, news);
         if news.is_gap && !is_first {
             self.counters.flushes.fetch_add(1, Ordering::Relaxed);

@@ -129,13 +129,13 @@ fn number(Version(version): Version) -> Word<'static> {
 
 /// Reads the answers of a connection.
 #[derive(Debug)]
-pub(super) struct Ear {
+pub(super) struct RespDecoder {
     replies: Decoder,
     /// Whether the answer to the greeting is still to come.
     is_greeting: bool,
 }
 
-impl Ear {
+impl RespDecoder {
     pub(super) const fn new(is_greeting: bool) -> Self {
         let limits = Limits { bulk_len_max: BODY_LEN_MAX, elements_max: ELEMENTS_MAX };
         Self { replies: Decoder::new(limits), is_greeting }

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::node::NodeRecord;
-use ringhold_cluster::map::{Config, Map};
+use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::{Member, NodeId};
 use serde_json::{Value, json};
 
@@ -172,7 +172,7 @@ fn moves(before: &Map, map: &Map) -> BTreeMap<Move, usize> {
     moves
 }
 
-fn moves_of((old, new): (&Config, &Config), mut add: impl FnMut(Move)) {
+fn moves_of((old, new): (&SlotConfig, &SlotConfig), mut add: impl FnMut(Move)) {
     let node = |member: Option<Member>| member.map(|member| member.node);
     let (from, to) = (node(old.primary), node(new.primary));
     if old.generation != new.generation {
@@ -182,7 +182,7 @@ fn moves_of((old, new): (&Config, &Config), mut add: impl FnMut(Move)) {
         add((if new.is_clean { "hand-over" } else { "failover" }, from, to));
     }
     for filling in &new.filling {
-        if old.stint_of(filling.member).is_none() {
+        if old.transfer_id_of(filling.member).is_none() {
             add(("filling", to, Some(filling.member.node)));
         }
     }
@@ -239,7 +239,7 @@ mod tests {
         let all = |as_of| Slots { slots: SlotSet::all(), as_of: MapIdx(as_of) };
         let fill = Command::SetFilling { batch: all(2), members: vec![who], term: 1 };
         apply(&mut events, &mut map, fill);
-        let add = Command::AddReplica { batch: all(3), by: FOUNDER, who, stint: MapIdx(3) };
+        let add = Command::AddReplica { batch: all(3), by: FOUNDER, who, transfer_id: MapIdx(3) };
         apply(&mut events, &mut map, add);
         let one = Slots { slots: [Slot::MIN].into_iter().collect(), as_of: MapIdx(4) };
         apply(&mut events, &mut map, Command::HandOver { batch: one, by: FOUNDER, to: who });

@@ -25,7 +25,7 @@ const PAUSE: Duration = Duration::from_millis(1);
 
 /// Who makes the reports. The thread ends with this.
 #[derive(Debug)]
-pub(super) struct Surveyor {
+pub(super) struct LoadReporter {
     /// `None` only while it ends.
     wanted: Option<SyncSender<Now>>,
     made: Arc<Mutex<Option<Box<LoadReport>>>>,
@@ -33,7 +33,7 @@ pub(super) struct Surveyor {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Drop for Surveyor {
+impl Drop for LoadReporter {
     fn drop(&mut self) {
         self.is_ending.store(true, Ordering::Relaxed);
         drop(self.wanted.take());
@@ -42,7 +42,7 @@ impl Drop for Surveyor {
     }
 }
 
-impl Surveyor {
+impl LoadReporter {
     /// Begins the first report, and rings `bell` when one is there.
     ///
     /// # Errors

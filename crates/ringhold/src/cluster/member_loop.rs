@@ -1,4 +1,4 @@
-//! The cluster's thread: sockets, files and time for the node's [`Participant`].
+//! The cluster's thread: sockets, files and time for the node's [`MemberMachine`].
 //!
 //! A turn takes what has happened (connections, frames, writes that are on the disk, what workers want sent), steps the
 //! machine with each, and does what it wants. While the node is alone and nobody is connected, a turn comes every 100 ms and
@@ -15,17 +15,17 @@ use ringhold_cluster::balancer::REPORT_EVERY;
 use ringhold_node::membership::controller::Sender;
 use ringhold_node::membership::handshake::Secret;
 use ringhold_node::membership::peers::{FOLLOWS, Lane};
-use ringhold_node::membership::{Input, Output, Participant};
+use ringhold_node::membership::{Input, MemberMachine, Output};
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Instant, Now};
 
 use super::disk::{DataDir, Writer};
 use super::leave::is_let_go;
-use super::load_reporter::Surveyor;
+use super::load_reporter::LoadReporter;
 use super::notice::Notice;
 use super::shards::MemberShards;
 use super::status::{Keepers, MembershipEnd, OtherVersion};
-use super::transfer_throttle::{Allowance, Pace};
+use super::transfer_throttle::{Pace, TransferThrottle};
 use crate::clock::Clock;
 use crate::peer::connections::{BELL, Change, Connections};
 use crate::peer::dns::Names;
@@ -68,7 +68,7 @@ enum Reach {
 pub(super) struct MemberLoop {
     poll: Poll,
     shared: Arc<Shared>,
-    participant: Participant,
+    participant: MemberMachine,
     shards: MemberShards,
     connections: Connections,
     /// `None`: nothing is kept on a disk.
@@ -79,9 +79,9 @@ pub(super) struct MemberLoop {
     /// When this node's load is told next.
     next_report: Instant,
     /// `None`: the node was alone until now, and tells nobody.
-    surveyor: Option<Surveyor>,
+    surveyor: Option<LoadReporter>,
     bell: Arc<Waker>,
-    allowance: Allowance,
+    allowance: TransferThrottle,
     /// That of transfers beside clients, and the map that it is of.
     pace: (MapIdx, Pace),
     /// Until when another node's clients count as this one's.
@@ -108,7 +108,7 @@ pub(super) struct MemberLoop {
 /// What the thread begins with.
 pub(super) struct Begin {
     pub(super) shared: Arc<Shared>,
-    pub(super) participant: Participant,
+    pub(super) participant: MemberMachine,
     pub(super) shards: MemberShards,
     pub(super) listener: TcpListener,
     pub(super) secret: Secret,
@@ -140,7 +140,7 @@ impl MemberLoop {
             next_report: Instant(0),
             surveyor: None,
             bell: Arc::clone(&bell),
-            allowance: Allowance::default(),
+            allowance: TransferThrottle::default(),
             pace: (MapIdx(0), Pace::Pressing),
             forwarded_until: Instant(0),
             next_transfer: Instant(u64::MAX),
@@ -208,7 +208,7 @@ impl MemberLoop {
         for (connection, address) in self.names.answers() {
             self.dial(now, connection, address);
         }
-        if let Some(report) = self.surveyor.as_ref().and_then(Surveyor::take) {
+        if let Some(report) = self.surveyor.as_ref().and_then(LoadReporter::take) {
             self.step(now, Input::Load { report });
         }
         if now.instant >= self.next_tick {
@@ -274,7 +274,7 @@ impl MemberLoop {
                 None => {
                     let (shared, bell) = (Arc::clone(&self.shared), Arc::clone(&self.bell));
                     // Without a thread for it now it is tried again with the next report.
-                    self.surveyor = Surveyor::start(shared, bell, now).ok();
+                    self.surveyor = LoadReporter::start(shared, bell, now).ok();
                 }
             }
         }

@@ -12,8 +12,8 @@ use ringhold_cluster::replication::Replicas;
 use ringhold_cluster::replication::message::Message;
 use ringhold_node::dispatch::prefetch;
 use ringhold_node::membership::{self, Steps};
-use ringhold_node::shard::ShardCell;
-use ringhold_node::shard::access::Cells;
+use ringhold_node::shard::ShardState;
+use ringhold_node::shard::access::ShardLocks;
 use ringhold_store::shard::Probe;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
@@ -131,7 +131,7 @@ impl Steps for Stepper<'_> {
         self.0.shards.count()
     }
 
-    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardCell)) {
+    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
         let mut cell = self.0.shards.write(idx);
         step(&mut cell);
         self.0.shards.settle(&mut cell, now);
@@ -147,7 +147,7 @@ impl Steps for MemberShards {
         if self.is_alone() { 0 } else { self.shared.shards.count() }
     }
 
-    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardCell)) {
+    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
         Stepper(&self.shared).step(now, idx, step);
     }
 

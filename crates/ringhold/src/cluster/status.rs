@@ -187,7 +187,7 @@ impl Keepers {
 
 /// Where the cluster's thread says what others want to know.
 #[derive(Debug)]
-pub(crate) struct Board {
+pub(crate) struct MemberStatus {
     view: watch::Sender<Option<Arc<View>>>,
     /// What has happened up to that view.
     events: Mutex<Events>,
@@ -202,7 +202,7 @@ pub(crate) struct Board {
     changed: Condvar,
 }
 
-impl Default for Board {
+impl Default for MemberStatus {
     fn default() -> Self {
         Self {
             view: watch::Sender::new(None),
@@ -217,7 +217,7 @@ impl Default for Board {
     }
 }
 
-impl Board {
+impl MemberStatus {
     /// What the node acts on; `None`: it is no member yet.
     pub(crate) fn view(&self) -> Option<Arc<View>> {
         self.view.borrow().clone()
@@ -380,7 +380,7 @@ mod tests {
 
     #[test]
     fn each_voided_copy_is_counted_and_one_in_ten_seconds_is_told() {
-        let board = Board::default();
+        let board = MemberStatus::default();
         let start = Instant(1_000_000_000);
         let slot = |number| Slot::new(number).expect("a slot");
         board.note_voided(start, slot(7), "A1");

@@ -55,7 +55,7 @@ impl Pace {
 
 /// What may be sent now.
 #[derive(Debug)]
-pub(super) struct Allowance {
+pub(super) struct TransferThrottle {
     /// In bytes.
     len: u64,
     /// Bytes that were sent before they were allowed.
@@ -68,13 +68,13 @@ pub(super) struct Allowance {
     share: u64,
 }
 
-impl Default for Allowance {
+impl Default for TransferThrottle {
     fn default() -> Self {
         Self { len: 0, owed: 0, at: Instant(0), rate: 0, share: WHOLE }
     }
 }
 
-impl Allowance {
+impl TransferThrottle {
     /// Notes how late the thread woke up.
     pub(super) fn note_late(&mut self, late: Duration, pace: Pace) {
         let share = if late > LATE { self.share / 2 } else { self.share + pace as u64 };
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn as_much_is_sent_as_the_rate_says_in_small_parts() {
         for rate in [1, 999, 70_000, 1 << 20, 64 << 20, (64 << 20) + 1, 1 << 40, u64::MAX] {
-            let mut allowance = Allowance::default();
+            let mut allowance = TransferThrottle::default();
             let (mut now, mut sent, mut parts) = (Instant(0), 0u128, 0);
             while parts < 10_000 && now < Instant(0).after(Duration::from_secs(2)) {
                 allowance.grow(now, rate);
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn less_is_sent_while_others_need_the_processor() {
-        let mut allowance = Allowance::default();
+        let mut allowance = TransferThrottle::default();
         let mut rate_after = |late, times| {
             (0..times)
                 .for_each(|_| allowance.note_late(Duration::from_micros(late), Pace::Pressing));
@@ -208,7 +208,7 @@ mod tests {
     fn what_nobody_waits_for_is_slow_to_take_its_share_back() {
         // The mean share in percent, where one waking in `period` is late.
         let percent = |pace, period: u64| {
-            let mut allowance = Allowance::default();
+            let mut allowance = TransferThrottle::default();
             let shares = (1..=100_000).map(|turn| {
                 allowance.note_late(if turn % period == 0 { 2 * LATE } else { LATE }, pace);
                 allowance.share

@@ -17,9 +17,9 @@ use hyper::http::request::Parts;
 use hyper::{Response, StatusCode};
 use parking_lot::Mutex;
 use ringhold_cluster::replication::Ticket;
-use ringhold_node::buffer_budget::Held;
+use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::client_registry::ClientRecord;
-use ringhold_node::dispatch::{Sessions, Turn};
+use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::forward_frame::{Frame, place_of};
 use ringhold_node::output::Insert;
 use ringhold_node::session::large_value::Body;
@@ -57,7 +57,7 @@ const CARE_EVERY: Duration = Duration::from_millis(100);
 /// A worker of the control plane: one connection per request that it serves.
 #[derive(Debug)]
 struct Loopback {
-    turn: Turn,
+    turn: RequestBatch,
     clock: Clock,
     desk: Desk,
 }
@@ -117,7 +117,7 @@ impl Desk {
 impl Loopback {
     fn new(shared: &Shared) -> Self {
         // The workers' numbers are before its own.
-        let turn = Turn::new(&shared.node, shared.workers);
+        let turn = RequestBatch::new(&shared.node, shared.workers);
         Self { turn, clock: Clock::start(), desk: Desk::default() }
     }
 
@@ -153,7 +153,7 @@ impl Loopback {
     }
 
     /// Takes the mail of the other members and of the shards.
-    fn take_mail(&mut self, mailbox: &Mailbox, held: &Held) {
+    fn take_mail(&mut self, mailbox: &Mailbox, held: &BufferBudget) {
         for mail in mailbox.take() {
             match mail {
                 Mail::Released(released) => released.into_iter().for_each(|(ticket, release)| {

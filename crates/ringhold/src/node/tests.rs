@@ -8,7 +8,7 @@ use super::*;
 /// What a worker allocates from its start to its end, when each of some clients sends `first` and then `request` so often, each
 /// after the answers to the ones before.
 fn allocations(
-    (speaks, clients): (Speaks, usize),
+    (speaks, clients): (ListenerProtocol, usize),
     (first, request): (&str, &str),
     times: usize,
 ) -> u64 {
@@ -64,10 +64,10 @@ fn a_worker_allocates_nothing_for_a_get_or_a_set_in_place() {
     let put = format!("PUT /v1/keys/k {fields}Content-Length: 100\r\n\r\n{value}");
     let read = format!("GET /v1/keys/k {fields}\r\n");
     for (speaks, first, request) in [
-        (Speaks::Resp, &*set, &*set),
-        (Speaks::Resp, &set, get),
-        (Speaks::Http, &put, &put),
-        (Speaks::Http, &put, &read),
+        (ListenerProtocol::Resp, &*set, &*set),
+        (ListenerProtocol::Resp, &set, get),
+        (ListenerProtocol::Http, &put, &put),
+        (ListenerProtocol::Http, &put, &read),
     ] {
         // Alone, and with others who are served with the same system call.
         for clients in [1, 40] {

@@ -1,7 +1,7 @@
 //! One connection to another node: frames in, frames out.
 //!
 //! A frame is its length (four bytes, little-endian) and as many bytes. What comes is kept until a frame is whole: memory
-//! grows with what has really come, never with what a length announces. What leaves is the [`Outlet`]'s.
+//! grows with what has really come, never with what a length announces. What leaves is the [`PeerWriter`]'s.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use ringhold_node::membership::handshake::{Handshake, Step, Unproven};
 use ringhold_types::limits::VALUE_LEN_CEILING;
 use socket2::{SockRef, TcpKeepalive};
 
-use super::writer::{HEAD_LEN, Outlet};
+use super::writer::{HEAD_LEN, PeerWriter};
 
 /// The longest frame, in bytes: an operation or a request with a value of the greatest length has room twice. Whoever
 /// announces a longer one is cut off.
@@ -82,7 +82,7 @@ pub(crate) struct Connection {
     /// What came and is no whole frame yet.
     input: Vec<u8>,
     /// What leaves, which workers may send too.
-    pub(crate) outlet: Arc<Mutex<Outlet>>,
+    pub(crate) outlet: Arc<Mutex<PeerWriter>>,
 }
 
 impl Drop for Connection {
@@ -99,7 +99,7 @@ impl Connection {
     ///
     /// No descriptor is left.
     pub(crate) fn new(stream: TcpStream, stage: Stage, handshake: Handshake) -> io::Result<Self> {
-        let outlet = Outlet::new(SockRef::from(&stream).try_clone()?);
+        let outlet = PeerWriter::new(SockRef::from(&stream).try_clone()?);
         let outlet = Arc::new(Mutex::new(outlet));
         Ok(Self { stream, stage, is_ending: false, handshake, input: Vec::new(), outlet })
     }
@@ -134,7 +134,7 @@ impl Connection {
     }
 
     /// What leaves here.
-    pub(crate) fn outlet(&self) -> MutexGuard<'_, Outlet> {
+    pub(crate) fn outlet(&self) -> MutexGuard<'_, PeerWriter> {
         self.outlet.lock()
     }
 

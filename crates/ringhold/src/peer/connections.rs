@@ -1,5 +1,5 @@
 //! The sockets between this node and others: the listener, and a [`Connection`] for each number that the node's
-//! [`Participant`](ringhold_node::membership::Participant) knows.
+//! [`MemberMachine`](ringhold_node::membership::Participant) knows.
 
 #[cfg(test)]
 mod tests;
@@ -20,9 +20,9 @@ use ringhold_types::limits::NODES_MAX;
 use ringhold_types::time::Instant;
 
 use super::connection::{Came, Connection, Dial, READ_LEN, Stage, outcome_of};
-use super::replication_reader::{Inlet, Lent};
+use super::replication_reader::{Lent, ReplicationReader};
 use super::request_reader::{LentRequests, RequestInlet};
-use super::writer::Outlet;
+use super::writer::PeerWriter;
 use crate::random::random_bytes;
 
 /// The token of the bell; that of the listener follows, then the numbers of connections.
@@ -174,7 +174,7 @@ impl Connections {
     }
 
     /// The way out of a connection that is open.
-    pub(crate) fn outlet(&self, connection: u64) -> Option<Arc<Mutex<Outlet>>> {
+    pub(crate) fn outlet(&self, connection: u64) -> Option<Arc<Mutex<PeerWriter>>> {
         self.all.get(&connection).map(|found| Arc::clone(&found.outlet))
     }
 
@@ -328,8 +328,12 @@ impl Connections {
 
     /// Gives a connection on which a member tells this one of slots to who reads it from now on; `None`: it is gone. It counts as open until
     /// that ends.
-    pub(crate) fn lend(&mut self, connection: u64, between: (Member, Member)) -> Option<Inlet> {
-        let (inlet, lent) = Inlet::new(self.part_with(connection)?, between);
+    pub(crate) fn lend(
+        &mut self,
+        connection: u64,
+        between: (Member, Member),
+    ) -> Option<ReplicationReader> {
+        let (inlet, lent) = ReplicationReader::new(self.part_with(connection)?, between);
         self.lent.insert(connection, lent);
         Some(inlet)
     }

@@ -2,11 +2,11 @@
 //!
 //! Any thread may step a shard: a worker that executes or reads what other members sent, or the cluster's thread. What comes of
 //! it is put here while the shard's lock is held, so that the messages about a slot leave in the slot's order, and carried on
-//! ([`Post::deliver`]) when it is not. What is for a member that is connected is sent on the connection by whoever carries it on;
+//! ([`SharedOutbox::deliver`]) when it is not. What is for a member that is connected is sent on the connection by whoever carries it on;
 //! the cluster's thread takes the rest. Workers are written to.
 //!
 //! Bounds: what waits here was executed by workers in one turn each, and is taken by the cluster's thread at once; a slot's
-//! unanswered operations are bounded where they are kept. Long answers to other members are made only while few wait ([`Post::unsent_len`]).
+//! unanswered operations are bounded where they are kept. Long answers to other members are made only while few wait ([`SharedOutbox::unsent_len`]).
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -23,7 +23,7 @@ use ringhold_node::membership::peers::{Channel, Frames, Lane};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 
-use crate::cluster::Outlet;
+use crate::cluster::PeerWriter;
 use crate::worker::mailbox::{Mail, Mailbox};
 
 /// A shard keeps memory for so many messages.
@@ -96,21 +96,21 @@ struct Told {
 
 /// The post of a node.
 #[derive(Debug, Default)]
-pub(crate) struct Post {
+pub(crate) struct SharedOutbox {
     outgoing: Mutex<Outgoing>,
     told: Mutex<Told>,
-    /// Whether something was put here that [`Post::deliver`] has not carried on since.
+    /// Whether something was put here that [`SharedOutbox::deliver`] has not carried on since.
     is_due: AtomicBool,
     /// The ways to members that are connected. Whoever has the lock of one takes what is to go there, so that it leaves in its
     /// order.
-    channels: RwLock<BTreeMap<Channel, Arc<Mutex<Outlet>>>>,
+    channels: RwLock<BTreeMap<Channel, Arc<Mutex<PeerWriter>>>>,
     /// Of the cluster's thread.
     bell: OnceLock<Arc<Waker>>,
     /// Of each worker, and of the control plane.
     workers: OnceLock<Box<[Arc<Mailbox>]>>,
 }
 
-impl Post {
+impl SharedOutbox {
     /// Says who is to be woken when there is something for other members; once.
     pub(crate) fn connect_cluster(&self, bell: Arc<Waker>) {
         drop(self.bell.set(bell));
@@ -160,7 +160,7 @@ impl Post {
     }
 
     /// A connection to a member is open, and nothing that was to be sent before is elsewhere; for the cluster's thread.
-    pub(crate) fn open_channel(&self, channel: Channel, outlet: Arc<Mutex<Outlet>>) {
+    pub(crate) fn open_channel(&self, channel: Channel, outlet: Arc<Mutex<PeerWriter>>) {
         self.channels.write().insert(channel, outlet);
     }
 
@@ -238,7 +238,7 @@ impl Post {
         drop(self.bell.get().map(|bell| bell.wake()));
     }
 
-    /// Whether there is something for [`Post::deliver`].
+    /// Whether there is something for [`SharedOutbox::deliver`].
     pub(crate) fn is_due(&self) -> bool {
         self.is_due.load(Ordering::Acquire)
     }

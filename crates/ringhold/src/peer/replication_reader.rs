@@ -15,7 +15,7 @@ use ringhold_node::membership::peers::messages_in;
 use ringhold_types::id::Member;
 
 use super::connection::{Connection, READ_LEN, next_frame};
-use super::writer::{HEAD_LEN, Outlet};
+use super::writer::{HEAD_LEN, PeerWriter};
 
 /// A connection that a worker's event loop is told of.
 pub(crate) trait Watched {
@@ -35,7 +35,7 @@ pub(crate) trait Watched {
 
 /// A connection about slots that a worker reads.
 #[derive(Debug)]
-pub(crate) struct Inlet {
+pub(crate) struct ReplicationReader {
     connection: Connection,
     /// Who speaks.
     from: Member,
@@ -49,7 +49,7 @@ pub(crate) struct Inlet {
 /// What the cluster's thread keeps of it. Without this the connection ends.
 #[derive(Debug)]
 pub(crate) struct Lent {
-    outlet: Arc<Mutex<Outlet>>,
+    outlet: Arc<Mutex<PeerWriter>>,
     from: Member,
     has_come: Arc<AtomicBool>,
 }
@@ -74,13 +74,13 @@ impl Lent {
 
 /// Where a worker reads what comes, one connection after the other.
 #[derive(Debug, Default)]
-pub(crate) struct Basin {
+pub(crate) struct ReadBuffer {
     /// What came last; messages may share it.
     buffer: Arc<Vec<u8>>,
     pub(crate) messages: Vec<Message>,
 }
 
-impl Basin {
+impl ReadBuffer {
     /// Room for one read, which no message shares.
     pub(crate) fn scratch(&mut self) -> &mut [u8] {
         if Arc::get_mut(&mut self.buffer).is_none_or(|buffer| buffer.len() < READ_LEN) {
@@ -101,7 +101,7 @@ pub(crate) enum Flow {
     End,
 }
 
-impl Watched for Inlet {
+impl Watched for ReplicationReader {
     fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         registry.register(&mut self.connection.stream, token, Interest::READABLE)
     }
@@ -116,7 +116,7 @@ impl Watched for Inlet {
     }
 }
 
-impl Inlet {
+impl ReplicationReader {
     /// Of a connection between `from` and `to`.
     pub(crate) fn new(mut connection: Connection, (from, to): (Member, Member)) -> (Self, Lent) {
         let has_come = Arc::new(AtomicBool::new(true));
@@ -137,7 +137,7 @@ impl Inlet {
     }
 
     /// Reads once, and puts the messages that are whole into `basin`.
-    pub(crate) fn read(&mut self, basin: &mut Basin) -> Flow {
+    pub(crate) fn read(&mut self, basin: &mut ReadBuffer) -> Flow {
         basin.messages.clear();
         let len = match self.connection.stream.read(basin.scratch()) {
             Ok(0) => return Flow::End,
@@ -147,7 +147,7 @@ impl Inlet {
             Err(_) => return Flow::End,
         };
         self.has_come.store(true, Ordering::Relaxed);
-        let Basin { buffer, messages } = basin;
+        let ReadBuffer { buffer, messages } = basin;
         let is_sound = if self.rest.is_empty() {
             self.take_frames(buffer, len, messages)
         } else {

@@ -1,7 +1,7 @@
 //! The way out of a connection to another node, for everybody who has something to send.
 //!
 //! The cluster's thread has the connection. Workers send on it themselves what their turns have brought
-//! ([`crate::peer::outbox::Post`]): to wake a thread for that costs more than the frames. What the kernel does not take at once waits
+//! ([`crate::peer::outbox::SharedOutbox`]): to wake a thread for that costs more than the frames. What the kernel does not take at once waits
 //! here, up to [`UNSENT_LEN_MAX`], until the cluster's thread hears that it takes more.
 
 use std::collections::VecDeque;
@@ -25,7 +25,7 @@ const PIECES_MAX: usize = 16;
 
 /// What leaves on a connection.
 #[derive(Debug)]
-pub(crate) struct Outlet {
+pub(crate) struct PeerWriter {
     /// The connection's socket; `None`: it is closed.
     socket: Option<Socket>,
     /// What the kernel has not taken yet.
@@ -39,7 +39,7 @@ pub(crate) struct Outlet {
     answers: VecDeque<(u64, usize)>,
 }
 
-impl Outlet {
+impl PeerWriter {
     /// Of a connection with this socket, which does not block.
     pub(crate) fn new(socket: Socket) -> Self {
         let (pieces, answers) = (VecDeque::new(), VecDeque::new());
@@ -82,7 +82,7 @@ impl Outlet {
         self.pieces.iter().map(Vec::len).max().unwrap_or(0)
     }
 
-    /// Takes a frame to be sent with the next [`Outlet::flush`]; it comes back when too much waits already.
+    /// Takes a frame to be sent with the next [`PeerWriter::flush`]; it comes back when too much waits already.
     pub(crate) fn send(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
         let len = self.unsent_len.saturating_add(frame.len());
         let is_too_much =
@@ -120,7 +120,7 @@ impl Outlet {
         Ok(())
     }
 
-    /// Takes bytes that are no frame, to be sent with the next [`Outlet::flush`].
+    /// Takes bytes that are no frame, to be sent with the next [`PeerWriter::flush`].
     pub(crate) fn send_bare(&mut self, bytes: Vec<u8>) {
         if !bytes.is_empty() {
             self.unsent_len += bytes.len();
@@ -178,7 +178,7 @@ mod tests {
     fn an_answer_is_taken_however_much_waits_and_counts_until_it_has_left() {
         let (ours, mut theirs) = UnixStream::pair().expect("two sockets");
         ours.set_nonblocking(true).expect("it is a socket");
-        let mut outlet = Outlet::new(ours.into());
+        let mut outlet = PeerWriter::new(ours.into());
         while outlet.send(vec![0; 1 << 20]).is_ok() {}
         let value = vec![0; 1 << 20];
         let (ticket, map, outcome) = (ticket(0, 0, 0), MapIdx(0), Outcome::Done(&value));
@@ -197,7 +197,7 @@ mod tests {
     fn frames_of_any_length_arrive_in_order_however_little_the_kernel_takes() {
         let (near, mut far) = UnixStream::pair().expect("there are sockets");
         near.set_nonblocking(true).expect("it is a socket");
-        let (mut outlet, mut expected) = (Outlet::new(near.into()), Vec::new());
+        let (mut outlet, mut expected) = (PeerWriter::new(near.into()), Vec::new());
         for (number, len) in
             (0..200).zip([0, 9, PIECE_LEN - 1, PIECE_LEN, 100_000].into_iter().cycle())
         {

@@ -9,8 +9,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use ringhold_node::number;
-use ringhold_node::shard::access::{Access, Cells, with_room};
-use ringhold_node::shard::{Key, ShardCell};
+use ringhold_node::shard::access::{Access, ShardLocks, with_room};
+use ringhold_node::shard::{Key, ShardState};
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::entry::{Decision, EntryRef, Lookup, Put, UpdateError, Value, ValueRef};
 use ringhold_store::hash::HashSeed;
@@ -50,7 +50,7 @@ impl World {
     fn new(keys: &[&str], value_len: usize) -> Arc<Self> {
         let budget = Budget::new(&GEOMETRY);
         let seed = HashSeed::new(7);
-        let cell = |idx| ShardCell::new(idx, &GEOMETRY, seed, &budget);
+        let cell = |idx| ShardState::new(idx, &GEOMETRY, seed, &budget);
         Arc::new(Self {
             shards: Shards::new((0..GEOMETRY.shards).map(cell).collect()),
             budget: Arc::clone(&budget),
@@ -79,7 +79,7 @@ impl World {
 
     fn get(&self, key: usize, now: Now) -> Option<u64> {
         let key = self.key(key);
-        let read = |cell: &ShardCell| match cell.lookup(key, now) {
+        let read = |cell: &ShardState| match cell.lookup(key, now) {
             Lookup::Hit(entry) => (Some(number_of(&entry)), false),
             Lookup::Expired => (None, true),
             Lookup::Miss => (None, false),
@@ -159,7 +159,7 @@ impl World {
     }
 
     /// Records what may have taken any entry of the shard away.
-    fn reclaim(&self, slot: ringhold_types::slot::Slot, work: impl Fn(&mut ShardCell) -> bool) {
+    fn reclaim(&self, slot: ringhold_types::slot::Slot, work: impl Fn(&mut ShardState) -> bool) {
         let called = self.clock.fetch_add(1, Ordering::Relaxed);
         Access::each(&self.shards).write(slot, |cell, _| work(cell));
         let answered = self.clock.fetch_add(1, Ordering::Relaxed);
@@ -187,7 +187,7 @@ impl World {
             assert!(fits, "{key} has no order: {:#?}", of_key());
         }
         let access = Access::each(&self.shards);
-        access.read_each(ShardCell::check_invariants);
+        access.read_each(ShardState::check_invariants);
         let mut held = 0;
         access.read_each(|cell| held += cell.shard().stats().held);
         assert_eq!(

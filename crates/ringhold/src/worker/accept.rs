@@ -10,7 +10,7 @@ use ringhold_node::session::Session;
 use ringhold_types::time::Now;
 
 use super::connection::{Connection, Stream};
-use super::event_loop::{Speaks, Worker};
+use super::event_loop::{ListenerProtocol, Worker};
 use super::listen::BACKLOG;
 
 /// The most connections accepted from one listener in one turn, so that a flood of new ones cannot starve the old.
@@ -65,7 +65,7 @@ impl Worker {
         }
     }
 
-    fn welcome(&mut self, stream: Stream, speaks: Speaks, now: Now) {
+    fn welcome(&mut self, stream: Stream, speaks: ListenerProtocol, now: Now) {
         if let Stream::Tcp(socket) = &stream {
             super::socket::tune(socket);
         }
@@ -73,8 +73,8 @@ impl Worker {
             return self.turn_away(stream, speaks, now);
         };
         let session = match speaks {
-            Speaks::Http => Session::http(),
-            Speaks::Resp | Speaks::RespCluster => {
+            ListenerProtocol::Http => Session::http(),
+            ListenerProtocol::Resp | ListenerProtocol::RespCluster => {
                 let (address, local) = stream.addresses();
                 let (descriptor, addresses) = (stream.descriptor(), (address, local));
                 let record =
@@ -83,8 +83,12 @@ impl Worker {
                 self.shared.node.clients.add(Arc::clone(&record));
                 let is_password_required = self.shared.node.passwords.are_required();
                 match speaks {
-                    Speaks::RespCluster => Session::resp_cluster(record, is_password_required),
-                    Speaks::Resp | Speaks::Http => Session::resp(record, is_password_required),
+                    ListenerProtocol::RespCluster => {
+                        Session::resp_cluster(record, is_password_required)
+                    }
+                    ListenerProtocol::Resp | ListenerProtocol::Http => {
+                        Session::resp(record, is_password_required)
+                    }
                 }
             }
         };
@@ -102,13 +106,13 @@ impl Worker {
     }
 
     /// Tells a client that there are too many, and closes its connection.
-    fn turn_away(&self, mut stream: Stream, speaks: Speaks, now: Now) {
+    fn turn_away(&self, mut stream: Stream, speaks: ListenerProtocol, now: Now) {
         let mut answer = Output::at(now);
         match speaks {
-            Speaks::Http => {
+            ListenerProtocol::Http => {
                 http::refused(&http::too_many_connections(), &self.shared.node, &mut answer);
             }
-            Speaks::Resp | Speaks::RespCluster => {
+            ListenerProtocol::Resp | ListenerProtocol::RespCluster => {
                 answer.bytes.extend_from_slice(b"-ERR max number of clients reached\r\n");
             }
         }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use mio::net::{TcpStream, UnixStream};
 use mio::{Interest, Registry, Token};
-use ringhold_node::buffer_budget::Held;
+use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::client_registry::{Clients, Unsent as UnsentLens};
 use ringhold_node::output::{Insert, Output};
 use ringhold_node::session::Session;
@@ -276,7 +276,7 @@ impl Connection {
     }
 
     /// Has `account` know what waits to be sent, and others what the connection holds.
-    pub(crate) fn charge(&mut self, account: &Held, clients: &Clients) {
+    pub(crate) fn charge(&mut self, account: &BufferBudget, clients: &Clients) {
         let pieces = self.unsent.len();
         if self.unsent_len != self.charged_len || pieces != self.told_pieces {
             self.told_pieces = pieces;
@@ -305,7 +305,7 @@ impl Connection {
     }
 
     /// Gives back what the node's account has of it; to be called before it is dropped.
-    pub(crate) fn discharge(&mut self, account: &Held) {
+    pub(crate) fn discharge(&mut self, account: &BufferBudget) {
         account.change(std::mem::take(&mut self.charged_len), 0);
     }
 

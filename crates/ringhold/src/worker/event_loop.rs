@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use mio::{Events, Interest, Poll, Token};
 use ringhold_node::client_registry::Pause;
-use ringhold_node::dispatch::Turn;
-use ringhold_node::dispatch::forwarded::Guests;
+use ringhold_node::dispatch::RequestBatch;
+use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::forward_frame::GUEST_FIRST;
-use ringhold_node::session::{Fate, Session};
-use ringhold_node::shard::access::Cells;
+use ringhold_node::session::{Disposition, Session};
+use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::time::{Instant, Now};
 
 use super::accept::AnyListener;
@@ -30,7 +30,7 @@ use super::forwarded::Everybody;
 use super::listen::Listener;
 use super::mailbox::{Mail, Mailbox};
 use super::peer_readers::{INLET_FIRST, Inlets};
-use super::uring::Together;
+use super::uring::UringBatch;
 use crate::clock::Clock;
 use crate::http::Control;
 use crate::settings::IoUring;
@@ -63,7 +63,7 @@ const TICKS_PER_PERIOD: u64 = 50;
 
 /// What a listener's clients speak.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Speaks {
+pub(crate) enum ListenerProtocol {
     /// HTTP.
     Http,
     /// RESP, the standalone view.
@@ -92,17 +92,17 @@ pub(crate) struct Worker {
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) control: Control,
     /// None any more once the node stops.
-    pub(super) listeners: Vec<(AnyListener, Speaks)>,
+    pub(super) listeners: Vec<(AnyListener, ListenerProtocol)>,
     /// The token of connection 0; those of the listeners are before it.
     token_first: usize,
     pub(super) connections: Connections,
     /// The requests of other members.
-    pub(super) guests: Guests,
+    pub(super) guests: PeerSessions,
     /// Where other members speak.
     pub(super) inlets: Inlets,
     pub(super) ready: VecDeque<usize>,
-    pub(super) turn: Turn,
-    together: Together,
+    pub(super) turn: RequestBatch,
+    together: UringBatch,
     clock: Clock,
     next_tick: Instant,
     /// Since when there may be something for other members, and for other threads, that leaves with what comes next.
@@ -140,7 +140,7 @@ impl Worker {
     pub(crate) fn new(
         idx: usize,
         poll: Poll,
-        listeners: Vec<(Listener, Speaks)>,
+        listeners: Vec<(Listener, ListenerProtocol)>,
         (mailbox, control): (Arc<Mailbox>, Control),
         shared: Arc<Shared>,
     ) -> io::Result<Self> {
@@ -166,8 +166,8 @@ impl Worker {
         Ok(Self {
             idx,
             poll,
-            turn: Turn::new(&shared.node, idx),
-            together: Together::default(),
+            turn: RequestBatch::new(&shared.node, idx),
+            together: UringBatch::default(),
             accepts_left: Vec::new(),
             accepts_due: Vec::new(),
             paused: BTreeSet::new(),
@@ -181,7 +181,7 @@ impl Worker {
             token_first: registered.len() + 1,
             listeners: registered,
             connections: Connections::default(),
-            guests: Guests::default(),
+            guests: PeerSessions::default(),
             inlets: Inlets::default(),
             ready: VecDeque::new(),
             clock,
@@ -201,7 +201,7 @@ impl Worker {
     pub(crate) fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_PER_TURN);
         if self.shared.io_uring == IoUring::Used {
-            self.together = Together::open();
+            self.together = UringBatch::open();
         }
         loop {
             let is_idle =
@@ -357,7 +357,7 @@ impl Worker {
             }
         }
         let awaits_replies = connection.session.awaits_replies();
-        if connection.session.fate() != Fate::Open && !awaits_replies {
+        if connection.session.fate() != Disposition::Open && !awaits_replies {
             return self.settle(idx, now);
         }
         let is_paused = connection.session.is_paused();
@@ -378,7 +378,7 @@ impl Worker {
         let may_read = connection.is_readable
             && !is_paused
             && !connection.session.has_work()
-            && connection.session.fate() == Fate::Open;
+            && connection.session.fate() == Disposition::Open;
         let room = if may_read { connection.session.room(&self.shared.node) } else { 0 };
         if may_read && room == 0 {
             return self.await_room(idx, now);
@@ -461,19 +461,19 @@ impl Worker {
         }
         let Some(connection) = self.connections.get(idx) else { return };
         match connection.session.fate() {
-            Fate::Open if connection.session.is_paused() => self.keep_waiting(idx),
-            Fate::Close | Fate::HandOver if connection.session.awaits_replies() => {}
-            Fate::Close => self.linger(idx, now),
-            Fate::HandOver => self.hand_over(idx),
-            Fate::Open if connection.session.has_work() || connection.is_readable => {
+            Disposition::Open if connection.session.is_paused() => self.keep_waiting(idx),
+            Disposition::Close | Disposition::HandOver if connection.session.awaits_replies() => {}
+            Disposition::Close => self.linger(idx, now),
+            Disposition::HandOver => self.hand_over(idx),
+            Disposition::Open if connection.session.has_work() || connection.is_readable => {
                 self.enqueue(idx);
             }
-            Fate::Open if connection.session.awaits_replies() => {}
-            Fate::Open if connection.is_read_closed => self.close(idx),
-            Fate::Open if is_draining && connection.session.is_between_requests() => {
+            Disposition::Open if connection.session.awaits_replies() => {}
+            Disposition::Open if connection.is_read_closed => self.close(idx),
+            Disposition::Open if is_draining && connection.session.is_between_requests() => {
                 self.close_at_end(idx);
             }
-            Fate::Open => {}
+            Disposition::Open => {}
         }
     }
 

@@ -1,12 +1,12 @@
 //! Requests of other members' clients that this worker executes, and the answers of other members to those of its own.
 
 use ringhold_cluster::replication::{Release, Ticket};
-use ringhold_node::buffer_budget::Held;
+use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::dispatch::Sessions;
-use ringhold_node::dispatch::forwarded::Guests;
+use ringhold_node::dispatch::forwarded::PeerSessions;
 use ringhold_node::forward_frame::{Frame, GUEST_FIRST, place_of};
 use ringhold_node::session::{Progress, Session};
-use ringhold_node::shard::access::Cells;
+use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::id::Member;
 use ringhold_types::time::Now;
 
@@ -16,7 +16,7 @@ use super::event_loop::Worker;
 /// All sessions of a worker.
 pub(super) struct Everybody<'a> {
     pub(super) connections: &'a mut Connections,
-    pub(super) guests: &'a mut Guests,
+    pub(super) guests: &'a mut PeerSessions,
 }
 
 impl Sessions for Everybody<'_> {
@@ -33,7 +33,7 @@ impl Worker {
     /// Takes a frame of another member: a request to be executed, or an answer.
     pub(super) fn take_request(&mut self, from: Member, frame: &[u8], now: Now) {
         match Frame::from_bytes(frame) {
-            Ok(Frame::Ask(ask)) => {
+            Ok(Frame::ForwardedRequest(ask)) => {
                 let idx = self.guests.admit(from, &ask, now);
                 self.ready.push_back(idx);
             }
@@ -52,7 +52,7 @@ impl Worker {
     fn with_session(
         &mut self,
         ticket: Ticket,
-        tell: impl FnOnce(&mut Session, u32, &Held) -> bool,
+        tell: impl FnOnce(&mut Session, u32, &BufferBudget) -> bool,
     ) {
         let (idx, number) = place_of(ticket);
         let mut everybody =

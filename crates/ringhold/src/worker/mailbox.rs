@@ -10,7 +10,7 @@ use ringhold_types::id::Member;
 use tokio::sync::Notify;
 
 use super::event_loop::MAILBOX;
-use crate::cluster::{Inlet, RequestInlet};
+use crate::cluster::{ReplicationReader, RequestInlet};
 
 /// A letter to a worker.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ pub(crate) enum Mail {
     /// Something about the slots has changed: requests that were held may be tried again.
     Retry,
     /// What another member tells of slots is to be read here.
-    Inlet(Box<Inlet>),
+    Inlet(Box<ReplicationReader>),
     /// So are its requests and answers.
     RequestInlet(RequestInlet),
     /// Another member sent a frame of `ringhold_node::forward_frame`.

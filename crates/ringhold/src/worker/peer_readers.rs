@@ -6,12 +6,12 @@ use std::sync::Arc;
 use mio::event::Event;
 use mio::{Registry, Token};
 use ringhold_node::membership;
-use ringhold_node::shard::access::Cells;
+use ringhold_node::shard::access::ShardLocks;
 use ringhold_types::time::Now;
 
 use super::event_loop::Worker;
 use super::mailbox::Mail;
-use crate::cluster::{Basin, Flow, Inlet, RequestInlet, Stepper, Watched};
+use crate::cluster::{Flow, ReadBuffer, ReplicationReader, RequestInlet, Stepper, Watched};
 
 /// Their tokens begin here, behind those of all that clients have: first those about slots,
 pub(super) const INLET_FIRST: usize = usize::MAX / 2;
@@ -21,15 +21,15 @@ const REQUESTS_FIRST: usize = usize::MAX / 4 * 3;
 /// The connections.
 #[derive(Debug)]
 pub(super) struct Inlets {
-    slots: Table<Inlet>,
+    slots: Table<ReplicationReader>,
     requests: Table<RequestInlet>,
-    basin: Basin,
+    basin: ReadBuffer,
 }
 
 impl Default for Inlets {
     fn default() -> Self {
         let (slots, requests) = (Table::new(INLET_FIRST), Table::new(REQUESTS_FIRST));
-        Self { slots, requests, basin: Basin::default() }
+        Self { slots, requests, basin: ReadBuffer::default() }
     }
 }
 
@@ -109,7 +109,7 @@ impl<T: Watched> Table<T> {
 
 impl Worker {
     /// Reads a connection about slots from now on.
-    pub(super) fn take_inlet(&mut self, inlet: Inlet) {
+    pub(super) fn take_inlet(&mut self, inlet: ReplicationReader) {
         if !self.is_draining {
             self.inlets.slots.add(self.poll.registry(), inlet);
         }

@@ -13,7 +13,7 @@ use std::io;
 
 use arrayvec::ArrayVec;
 use ringhold_node::buffer_budget::FREE_LEN_MAX;
-use ringhold_node::dispatch::{READ_LEN, Turn};
+use ringhold_node::dispatch::{READ_LEN, RequestBatch};
 
 use super::connection::{Queueing, Stream};
 use super::connections::Connections;
@@ -31,7 +31,7 @@ type Outcomes = ArrayVec<Option<io::Result<usize>>, TOGETHER_MAX>;
 
 /// What a worker needs to serve many connections with one call. The default serves each by itself.
 #[derive(Default)]
-pub(super) struct Together {
+pub(super) struct UringBatch {
     ring: Option<Ring>,
     /// What was received: [`RECEIVED_LEN`] bytes for each connection.
     buffers: Vec<u8>,
@@ -43,7 +43,7 @@ pub(super) struct Together {
     sent: Outcomes,
 }
 
-impl Together {
+impl UringBatch {
     /// For the thread that calls, if the system lets it.
     pub(super) fn open() -> Self {
         let ring = Ring::open();
@@ -100,7 +100,7 @@ impl Together {
     /// this one and those after it, unless that was done.
     pub(super) fn sent(
         &mut self,
-        turn: &Turn,
+        turn: &RequestBatch,
         number: usize,
         connections: &mut Connections,
     ) -> Option<io::Result<usize>> {

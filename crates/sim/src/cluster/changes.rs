@@ -1,6 +1,6 @@
 //! What a change of the map did to the slots that have keys: for the history and for coverage.
 
-use ringhold_cluster::map::{Config, Map};
+use ringhold_cluster::map::{Map, SlotConfig};
 
 use crate::cluster::{GROUPS, KEYS_MAX, slot_of};
 use crate::history::Key;
@@ -54,7 +54,7 @@ fn of_all(before: &Map, after: &Map) -> impl Iterator<Item = &'static str> {
 }
 
 /// The command that a change is of, if it is of one.
-fn event_of(old: &Config, new: &Config) -> Option<&'static str> {
+fn event_of(old: &SlotConfig, new: &SlotConfig) -> Option<&'static str> {
     if new.generation > old.generation {
         return Some("map.reset");
     }

@@ -2,7 +2,7 @@
 //! those that end (S6 of docs/design/replication.md, section 16).
 
 use ringhold_cluster::map::Map;
-use ringhold_node::shard::access::Cells;
+use ringhold_node::shard::access::ShardLocks;
 use ringhold_store::entry::{Lookup, ValueRef};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::entry::Deadlines;

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use ringhold_cluster::map::{Config, Map};
+use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_cluster::replication::{Phase, Role};
 use ringhold_cluster::timing::META_DEAD;
 use ringhold_types::id::{Epoch, Generation, Member, Seq};
@@ -133,7 +133,7 @@ impl Served {
         &self,
         live: &[Live<'_>],
         slot: Slot,
-        config: &Config,
+        config: &SlotConfig,
     ) -> Result<(), (&'static str, Member)> {
         let in_sync = || {
             live.iter().filter(|one| config.isr.contains(&one.me)).filter_map(|one| {
@@ -173,7 +173,7 @@ impl Recovery {
         let takers =
             map.nodes().filter(|(id, it)| it.takes_data() && find(it.member(*id)).is_some());
         let copies = takers.count().min(map.settings.replicas.into());
-        let running = |config: &Config| config.isr.iter().filter_map(|&it| find(it)).count();
+        let running = |config: &SlotConfig| config.isr.iter().filter_map(|&it| find(it)).count();
         let configs = || map.configs().map(|it| it.0).filter(|config| config.generation.0 > 0);
         let is_served = |slot: Slot| {
             map.slot(slot)

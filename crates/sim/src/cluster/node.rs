@@ -14,9 +14,9 @@ use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::disk::{self, Expected};
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::Role;
-use ringhold_node::membership::controller::{Core, Identity};
+use ringhold_node::membership::controller::{Controller, Identity};
 use ringhold_node::membership::{
-    Input as MemberInput, Origin, Output as MemberOutput, Participant, Write,
+    Input as MemberInput, MemberMachine, Origin, Output as MemberOutput, Write,
 };
 use ringhold_node::shard::content_types::ContentTypes;
 use ringhold_node::shard::invalidation::Questions;
@@ -63,7 +63,7 @@ const LOG: &str = "meta";
 /// The machine.
 #[derive(Debug)]
 pub struct Node {
-    participant: Participant,
+    participant: MemberMachine,
     shards: Shards,
     worker: Worker,
     memory: Memory,
@@ -183,7 +183,7 @@ impl Node {
         );
         shards.journal = (design.ack == AckMode::Relaxed).then(RefCell::default);
         Self {
-            participant: Participant::new(Now::default(), identity, &origin, (seeds, 0)),
+            participant: MemberMachine::new(Now::default(), identity, &origin, (seeds, 0)),
             shards,
             ack: design.ack,
             rescue: None,
@@ -215,7 +215,7 @@ impl Node {
 
     /// Its part of the cluster.
     #[must_use]
-    pub fn core(&self) -> &Core {
+    pub fn core(&self) -> &Controller {
         self.participant.core()
     }
 

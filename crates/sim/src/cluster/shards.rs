@@ -14,8 +14,8 @@ use ringhold_node::dispatch::prefetch;
 use ringhold_node::forward_frame::Length;
 use ringhold_node::membership::peers::Frames;
 use ringhold_node::membership::{self, Steps};
-use ringhold_node::shard::ShardCell;
-use ringhold_node::shard::access::Cells;
+use ringhold_node::shard::ShardState;
+use ringhold_node::shard::access::ShardLocks;
 use ringhold_node::shard::content_types::ContentTypes;
 use ringhold_store::hash::HashSeed;
 use ringhold_store::shard::Probe;
@@ -64,7 +64,7 @@ impl Post {
 /// The shards.
 #[derive(Debug)]
 pub struct Shards {
-    cells: Vec<RefCell<ShardCell>>,
+    cells: Vec<RefCell<ShardState>>,
     routes: RefCell<Option<Arc<View>>>,
     /// What they want told.
     pub post: RefCell<Post>,
@@ -93,7 +93,7 @@ impl Shards {
         is_founder: bool,
     ) -> Self {
         let count = memory.geometry.shards;
-        let cell = |idx| ShardCell::new(idx, &memory.geometry, memory.seed, &memory.budget);
+        let cell = |idx| ShardState::new(idx, &memory.geometry, memory.seed, &memory.budget);
         let view = Arc::new(View {
             map: Arc::new(Map::unknown()),
             me: Member::default(),
@@ -138,7 +138,7 @@ impl Shards {
     /// The replication of a slot's shard; `None`: the node has been alone until now.
     #[must_use]
     pub fn replicas(&self, slot: Slot) -> Option<Ref<'_, Replicas>> {
-        Ref::filter_map(self.read(self.shard_of(slot)), ShardCell::replicas).ok()
+        Ref::filter_map(self.read(self.shard_of(slot)), ShardState::replicas).ok()
     }
 
     /// Whether its copy of a slot has ever failed a check.
@@ -193,7 +193,7 @@ impl Steps for Shards {
         if self.alone.is_some() { 0 } else { self.cells.len() }
     }
 
-    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardCell)) {
+    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
         let mut cell = self.cells[idx].borrow_mut();
         step(&mut cell);
         self.settle(&mut cell, now);
@@ -226,7 +226,7 @@ impl Steps for Staggered<'_> {
         Steps::count(self.shards)
     }
 
-    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardCell)) {
+    fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState)) {
         self.shards.step(now, idx, step);
     }
 
@@ -268,16 +268,16 @@ impl Shards {
     }
 }
 
-impl Cells for Shards {
-    type Read<'a> = Ref<'a, ShardCell>;
-    type Write<'a> = RefMut<'a, ShardCell>;
+impl ShardLocks for Shards {
+    type Read<'a> = Ref<'a, ShardState>;
+    type Write<'a> = RefMut<'a, ShardState>;
     type Routes<'a> = Ref<'a, Option<Arc<View>>>;
 
     fn routes(&self) -> Self::Routes<'_> {
         self.routes.borrow()
     }
 
-    fn settle(&self, cell: &mut ShardCell, now: Now) {
+    fn settle(&self, cell: &mut ShardState, now: Now) {
         cell.flush(now);
         if let (Some(journal), Some(replicas)) = (&self.journal, cell.replicas()) {
             journal.borrow_mut().note(replicas);

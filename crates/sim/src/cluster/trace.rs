@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use ringhold_cluster::map::{Config, Map};
+use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 
@@ -44,7 +44,7 @@ fn name(member: Member) -> String {
     format!("m{}.{}", member.node.0, member.incarnation.0)
 }
 
-fn shown(config: &Config) -> String {
+fn shown(config: &SlotConfig) -> String {
     let others = config.isr.iter().filter(|member| Some(**member) != config.primary);
     let others: Vec<String> = others.copied().map(name).collect();
     let filling: Vec<String> = config.filling.iter().map(|it| name(it.member)).collect();

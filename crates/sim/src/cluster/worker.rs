@@ -1,4 +1,4 @@
-//! The worker of a simulated node: what the real one does around [`Turn`], with connections that are never blocked.
+//! The worker of a simulated node: what the real one does around [`RequestBatch`], with connections that are never blocked.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read;
@@ -7,16 +7,16 @@ use std::sync::Arc;
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::replication::Ticket;
 use ringhold_node::auth::Passwords;
-use ringhold_node::buffer_budget::Held;
+use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::client_registry::{ClientRecord, Clients};
 use ringhold_node::commands::load_report;
-use ringhold_node::dispatch::forwarded::{Guests, gather};
-use ringhold_node::dispatch::{Sessions, Turn};
+use ringhold_node::dispatch::forwarded::{PeerSessions, gather};
+use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::forward_frame::{Frame, GUEST_FIRST, place_of, ticket_of};
 use ringhold_node::load::Load;
 use ringhold_node::namespaces::Namespaces;
-use ringhold_node::session::{Fate, Progress, Session};
-use ringhold_node::shard::access::{Access, Cells as _};
+use ringhold_node::session::{Disposition, Progress, Session};
+use ringhold_node::shard::access::{Access, ShardLocks as _};
 use ringhold_node::shard::content_types::ContentTypes;
 use ringhold_node::state::{Disabled, Newest, NodeState, Process, Tunables, http_fields};
 use ringhold_node::stats::Stats;
@@ -64,7 +64,7 @@ impl Connections {
 /// All sessions of the worker.
 struct Everybody<'a> {
     connections: &'a mut Connections,
-    guests: &'a mut Guests,
+    guests: &'a mut PeerSessions,
 }
 
 impl<'a> Everybody<'a> {
@@ -87,9 +87,9 @@ impl Sessions for Everybody<'_> {
 #[derive(Debug)]
 pub struct Worker {
     node: NodeState,
-    turn: Turn,
+    turn: RequestBatch,
     connections: Connections,
-    guests: Guests,
+    guests: PeerSessions,
     ready: VecDeque<usize>,
     /// Those that are to be looked at when something about the slots changes, or after a while.
     waiting: BTreeSet<usize>,
@@ -117,7 +117,7 @@ impl Worker {
             content_types,
             tunables: Tunables::new(0, usize::MAX),
             clients: Clients::default(),
-            held: Held::default(),
+            held: BufferBudget::default(),
             stats: Stats::new(1),
             // Requests are counted, and take no time.
             load: Load::new(Instant(0), || 0),
@@ -126,10 +126,10 @@ impl Worker {
             newest: Newest::default(),
         };
         Self {
-            turn: Turn::new(&node, 0),
+            turn: RequestBatch::new(&node, 0),
             node,
             connections: Connections::default(),
-            guests: Guests::default(),
+            guests: PeerSessions::default(),
             ready: VecDeque::new(),
             waiting: BTreeSet::new(),
             clients_seen: 0,
@@ -279,7 +279,7 @@ impl Worker {
         }
         for (from, frame) in came {
             match Frame::from_bytes(&frame).expect("members speak one language") {
-                Frame::Ask(ask) => {
+                Frame::ForwardedRequest(ask) => {
                     out.cover("cluster.forwarded");
                     let idx = self.guests.admit(from, &ask, now);
                     self.ready.push_back(idx);
@@ -315,7 +315,8 @@ impl Worker {
             return;
         }
         let session = &mut connection.session;
-        let may_read = !session.is_paused() && !session.has_work() && session.fate() == Fate::Open;
+        let may_read =
+            !session.is_paused() && !session.has_work() && session.fate() == Disposition::Open;
         let buffer = self.turn.space(session);
         let len = if may_read { buffer.len().min(connection.inbox.len()) } else { 0 };
         connection.inbox.read_exact(&mut buffer[..len]).expect("so many bytes have come");
@@ -345,10 +346,10 @@ impl Worker {
             self.waiting.insert(idx);
         }
         match session.fate() {
-            Fate::Open if !session.is_paused() && has_more => self.enqueue(idx),
-            Fate::Open => {}
-            Fate::Close | Fate::HandOver if session.awaits_replies() => {}
-            Fate::Close | Fate::HandOver => {
+            Disposition::Open if !session.is_paused() && has_more => self.enqueue(idx),
+            Disposition::Open => {}
+            Disposition::Close | Disposition::HandOver if session.awaits_replies() => {}
+            Disposition::Close | Disposition::HandOver => {
                 out.push(Output::Close(conn));
                 self.closed(conn, shards);
             }

@@ -9,12 +9,12 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 
 use super::Shard;
-use crate::budget::Purse;
+use crate::budget::BudgetClass;
 use crate::entry::{Change, Log, Role};
 use crate::hash::KeyHash;
 use crate::namespace::{Common, Space};
 use crate::segment::Queue;
-use crate::table::{Location, Word};
+use crate::table::{Location, TableEntry};
 
 /// More than an entry takes beside what travels of it: its header, its word, the bookkeeping of a large value.
 const COPY_OVERHEAD: u64 = 256;
@@ -93,7 +93,8 @@ impl Shard {
     #[must_use]
     pub fn is_short_for_copies(&self) -> bool {
         let budget = &self.common.budget;
-        let [common, all] = [Purse::Common, Purse::Backup].map(|purse| budget.ceiling(purse));
+        let [common, all] =
+            [BudgetClass::Common, BudgetClass::Backup].map(|purse| budget.ceiling(purse));
         budget.used() > common + (all - common) / 2 && all > common
     }
 
@@ -192,11 +193,11 @@ impl Shard {
         else {
             return false;
         };
-        let is_named = |word: Word| space.item(word.location()).version() == version;
+        let is_named = |word: TableEntry| space.item(word.location()).version() == version;
         let found = space.tables[table_idx].find(at.fragment(), is_named);
         let Some((idx, word)) = found.filter(|_| log.may_evict(at.slot)) else { return false };
         if word.freq() >= USED_MIN {
-            let colder = Word::new(at.fragment(), word.freq() - 1, word.location());
+            let colder = TableEntry::new(at.fragment(), word.freq() - 1, word.location());
             space.tables[table_idx].set(idx, colder);
             return false;
         }

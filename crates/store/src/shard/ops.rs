@@ -9,7 +9,7 @@ use ringhold_types::limits::KEY_LEN_MAX;
 use ringhold_types::time::UnixTime;
 
 use super::{EVACUATIONS_MAX, FORCED, Probe, Shard, Want};
-use crate::budget::Purse;
+use crate::budget::BudgetClass;
 use crate::entry::{
     Change, ChangeValue, Decision, EntryRef, KIND_BYTES, Log, Outcome, Put, Role, UpdateError,
     Value,
@@ -20,7 +20,7 @@ use crate::item::{self, Draft, Item, Payload};
 use crate::large::{self, Coming, LargeWriter};
 use crate::namespace::{Common, Space};
 use crate::segment::{Queue, class_of};
-use crate::table::Word;
+use crate::table::TableEntry;
 
 /// Evacuations of a call that a large value's pages leave for its entry.
 const KEPT_FOR_ITEM: u64 = EVACUATIONS_MAX / 2;
@@ -158,7 +158,7 @@ impl Shard {
     /// made beforehand.
     fn copy_writer(&mut self, len: usize) -> Result<LargeWriter, UpdateError> {
         let charge = large::charge_of(len);
-        if !self.common.take_pages(charge, Purse::Backup) {
+        if !self.common.take_pages(charge, BudgetClass::Backup) {
             return Err(UpdateError::Full { retry: true });
         }
         self.common.budget.copy_writing(charge);
@@ -193,7 +193,7 @@ impl Shard {
             if space.is_some_and(|space| !space.is_within_quota(&shard.common, room)) {
                 return Err((space_idx, Want::Quota));
             }
-            let taken = shard.common.take_pages(charge, Purse::Common);
+            let taken = shard.common.take_pages(charge, BudgetClass::Common);
             if taken { Ok(()) } else { Err((None, Want::Engine)) }
         });
         if taken.is_err() {
@@ -202,7 +202,7 @@ impl Shard {
         taken
     }
 
-    fn find(&self, target: Target<'_>) -> Option<(usize, usize, Word)> {
+    fn find(&self, target: Target<'_>) -> Option<(usize, usize, TableEntry)> {
         let space_idx = self.spaces.iter().position(|space| space.ns == target.ns)?;
         let table_idx = self.common.table_idx(target.at.slot);
         let (idx, word) = self.spaces[space_idx].find(table_idx, target.at, target.key)?;
@@ -233,7 +233,7 @@ impl Shard {
         log: &mut dyn Log,
     ) -> Result<usize, UpdateError> {
         let is_backup = queue == Queue::Backup;
-        let purse = if is_backup { Purse::Backup } else { Purse::Common };
+        let purse = if is_backup { BudgetClass::Backup } else { BudgetClass::Common };
         self.check_spaces(target.ns)?;
         if !is_backup {
             self.evict_ahead(target.ns, (queue, class), target.now, log);
@@ -272,7 +272,12 @@ impl Shard {
     }
 
     /// The queue and credit of a write, and whether its key is new. Nothing is noted: the write may have to be repeated.
-    fn queue_of(&mut self, target: Target<'_>, found: Option<Word>, len: u64) -> (Queue, u8, bool) {
+    fn queue_of(
+        &mut self,
+        target: Target<'_>,
+        found: Option<TableEntry>,
+        len: u64,
+    ) -> (Queue, u8, bool) {
         if self.common.role(target.at.slot) == Role::Backup {
             return (Queue::Backup, 0, found.is_none());
         }
@@ -300,7 +305,7 @@ impl Shard {
     fn put(
         &mut self,
         target: Target<'_>,
-        found: Option<(usize, usize, Word)>,
+        found: Option<(usize, usize, TableEntry)>,
         put: Put<'_>,
         log: &mut dyn Log,
     ) -> Result<Version, UpdateError> {
@@ -427,7 +432,7 @@ impl Shard {
     fn overwrite(
         &mut self,
         target: Target<'_>,
-        (space_idx, idx, word): (usize, usize, Word),
+        (space_idx, idx, word): (usize, usize, TableEntry),
         mut draft: Draft<'_>,
         value: &[u8],
         log: &mut dyn Log,

@@ -12,7 +12,7 @@ use super::Shard;
 use crate::entry::{EntryRef, Lookup};
 use crate::hash::KeyHash;
 use crate::namespace::Space;
-use crate::table::{FREQ_MAX, Run, Table, Word};
+use crate::table::{FREQ_MAX, Run, Table, TableEntry};
 
 /// A look-up under way: what the next step reads.
 #[derive(Clone, Copy, Debug)]
@@ -41,7 +41,7 @@ impl Search<'_> {
     pub fn fetch(&self) {
         if let Some(words) = self.run.hint() {
             words.fetch(0);
-            words.fetch(RUN_LEN * size_of::<Word>());
+            words.fetch(RUN_LEN * size_of::<TableEntry>());
         }
     }
 
@@ -60,7 +60,7 @@ pub struct Probe {
     pub(super) space_idx: usize,
     pub(super) table_idx: usize,
     /// The first word with the key's fragment, and its index.
-    pub(super) found: Option<(usize, Word)>,
+    pub(super) found: Option<(usize, TableEntry)>,
     /// Where the item of that word is.
     item: Option<Hint>,
 }

@@ -6,7 +6,7 @@ use core::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use ringhold_types::prefetch::Hint;
 
-use super::{FREQ_MAX, Location, Word};
+use super::{FREQ_MAX, Location, TableEntry};
 use crate::hash::FRAGMENT_BITS;
 
 /// Up to this capacity a part is a dense sorted array.
@@ -41,11 +41,11 @@ impl Run<'_> {
     pub(crate) fn find(
         self,
         fragment: u32,
-        mut matches: impl FnMut(Word) -> bool,
-    ) -> Option<(usize, Word)> {
+        mut matches: impl FnMut(TableEntry) -> bool,
+    ) -> Option<(usize, TableEntry)> {
         let passed = self.words.first_chunk().map_or(0, |group| lesser(group, fragment));
         for (place, word) in self.words.iter().enumerate().skip(passed) {
-            let word = Word(word.load(Relaxed));
+            let word = TableEntry(word.load(Relaxed));
             if word.0 == 0 || word.fragment() > fragment {
                 return None;
             }
@@ -109,15 +109,15 @@ impl Part {
 
     /// The word at `idx`; 0 when the place is empty, `None` when there is none.
     #[inline]
-    pub(super) fn word(&self, idx: usize) -> Option<Word> {
-        self.words.get(idx).map(|word| Word(word.load(Relaxed)))
+    pub(super) fn word(&self, idx: usize) -> Option<TableEntry> {
+        self.words.get(idx).map(|word| TableEntry(word.load(Relaxed)))
     }
 
     /// Counts a hit on the word at `idx`; the word is not written when it has them all.
     #[inline]
     pub(super) fn bump(&self, idx: usize) {
         // As it is now: hits since it was found count, here and of others.
-        let word = Word(self.words[idx].load(Relaxed));
+        let word = TableEntry(self.words[idx].load(Relaxed));
         if word.freq() < FREQ_MAX {
             self.words[idx].store(word.hit().0, Relaxed);
         }
@@ -125,7 +125,7 @@ impl Part {
 
     /// Replaces the word at `idx` by one of the same fragment.
     #[inline]
-    pub(super) fn set(&mut self, idx: usize, word: Word) {
+    pub(super) fn set(&mut self, idx: usize, word: TableEntry) {
         *self.words[idx].get_mut() = word.0;
     }
 
@@ -139,7 +139,7 @@ impl Part {
     }
 
     /// Inserts `word`, behind those of equal fragment. False when there is no room.
-    pub(super) fn insert(&mut self, word: Word) -> bool {
+    pub(super) fn insert(&mut self, word: TableEntry) -> bool {
         let fragment = word.fragment();
         let home = self.home(fragment);
         let Some(run) = self.words.get_mut(home..) else { return false };
@@ -152,7 +152,7 @@ impl Part {
                 return true;
             }
             // Everything from the first greater fragment on moves right by one.
-            if carried != word.0 || Word(*place).fragment() > fragment {
+            if carried != word.0 || TableEntry(*place).fragment() > fragment {
                 core::mem::swap(place, &mut carried);
             }
         }
@@ -162,7 +162,10 @@ impl Part {
     /// Removes the word at `idx`.
     pub(super) fn remove(&mut self, mut idx: usize) {
         loop {
-            let next = self.words.get(idx + 1).map_or(Word(0), |word| Word(word.load(Relaxed)));
+            let next = self
+                .words
+                .get(idx + 1)
+                .map_or(TableEntry(0), |word| TableEntry(word.load(Relaxed)));
             if next.0 == 0 || self.home(next.fragment()) == idx + 1 {
                 break;
             }
@@ -194,7 +197,7 @@ impl Part {
     }
 
     /// The plan of a part of these words in order, with room to grow.
-    pub(super) fn plan_of(words: &[Word], depth: u32) -> Plan {
+    pub(super) fn plan_of(words: &[TableEntry], depth: u32) -> Plan {
         let len = u32::try_from(words.len()).expect("a part is short");
         let mut cap = 2;
         while cap * 3 < len * 4 {
@@ -213,7 +216,7 @@ impl Part {
     }
 
     /// A part of these words in order, as planned.
-    pub(super) fn build(words: impl Iterator<Item = Word>, depth: u32, plan: Plan) -> Self {
+    pub(super) fn build(words: impl Iterator<Item = TableEntry>, depth: u32, plan: Plan) -> Self {
         let mut places = Vec::with_capacity(plan.words);
         places.resize_with(plan.words, || AtomicU64::new(0));
         let (mut at, mut len) = (0, 0);
@@ -273,11 +276,11 @@ impl Part {
     }
 
     /// The words from fragment `from` on, in order; `from` has the bits that the part shares, or is 0.
-    pub(super) fn iter(&self, from: u32) -> impl Iterator<Item = Word> {
+    pub(super) fn iter(&self, from: u32) -> impl Iterator<Item = TableEntry> {
         let words = self.words.get(self.home(from)..).unwrap_or(&[]);
         words
             .iter()
-            .map(|word| Word(word.load(Relaxed)))
+            .map(|word| TableEntry(word.load(Relaxed)))
             .filter(move |word| word.0 != 0 && word.fragment() >= from)
     }
 
@@ -286,7 +289,7 @@ impl Part {
         let mut before = 0;
         let mut len = 0u32;
         for (idx, word) in self.words.iter().enumerate() {
-            let word = Word(word.load(Relaxed));
+            let word = TableEntry(word.load(Relaxed));
             if word.0 == 0 {
                 continue;
             }
@@ -333,7 +336,7 @@ fn charge_of(words: usize) -> u64 {
 #[inline]
 fn lesser(group: &[AtomicU64; GROUP_LEN], fragment: u32) -> usize {
     // An empty place is the greatest word, less one.
-    let end = Word::new(fragment, 0, Location::NONE).0.saturating_sub(1);
+    let end = TableEntry::new(fragment, 0, Location::NONE).0.saturating_sub(1);
     group.iter().map(|word| usize::from(word.load(Relaxed).wrapping_sub(1) < end)).sum()
 }
 

@@ -11,7 +11,7 @@ use ringhold_types::time::UnixTime;
 
 use super::world::{KIB, SMALL, bytes_of};
 use super::{NS, START, Stamps};
-use crate::budget::{Budget, Purse};
+use crate::budget::{Budget, BudgetClass};
 use crate::entry::{Decision, Put, Role, UpdateError, Value};
 use crate::hash::{HashSeed, KeyHash};
 use crate::large::{Coming, LargeWriter};
@@ -189,7 +189,7 @@ fn reserve_is_for_entries_of_backup_slots() {
     assert_eq!(engine.full, 0, "primaries are evicted");
     let room = engine.budget.limit() - engine.budget.used();
     assert!(room < 3 * engine.budget.limit() / 50, "and use the rest: {room} bytes are left");
-    assert!(!engine.budget.has_room(room) && engine.budget.ceiling(Purse::Backup) > ceiling);
+    assert!(!engine.budget.has_room(room) && engine.budget.ceiling(BudgetClass::Backup) > ceiling);
     // A backup's entries are kept whatever comes: as many are there as were applied.
     let seed = HashSeed::new(7);
     let tag = alloc::string::String::from_utf8(engine.keys[0].0.clone()).expect("keys are text");
@@ -207,7 +207,7 @@ fn reserve_is_for_entries_of_backup_slots() {
     engine.shards[idx].set_role(backup, Role::Primary);
     engine.shards.iter().for_each(Shard::check_deeply);
     assert_eq!(
-        engine.budget.ceiling(Purse::Common),
+        engine.budget.ceiling(BudgetClass::Common),
         engine.budget.limit(),
         "no backup, no reserve"
     );

@@ -9,7 +9,7 @@ use ringhold_types::slot::{SLOTS, Slot};
 use super::{NEIGHBOURS, peers};
 use crate::map::command::{Batch, Command};
 use crate::map::node::{Announcement, NodeName};
-use crate::map::{ClusterId, Config, Founding, Map, Settings};
+use crate::map::{ClusterId, Founding, Map, Settings, SlotConfig};
 
 const TERM: u64 = 3;
 
@@ -42,7 +42,7 @@ fn random_command(map: &Map, prng: &mut Prng) -> Option<Command> {
     let last = first.saturating_add(u16::try_from(prng.below(2000)).expect("below 2^16"));
     let slots = Slot::all().filter(|slot| (first..=last).contains(&slot.number())).collect();
     let batch = Batch { slots, as_of: map.idx };
-    let config: &Config = map.slot(Slot::new(first)?);
+    let config: &SlotConfig = map.slot(Slot::new(first)?);
     let mut one_of = |members: Vec<Member>| {
         let at = usize::try_from(prng.below(members.len().max(1) as u64)).expect("an index");
         members.get(at).copied()
@@ -54,7 +54,7 @@ fn random_command(map: &Map, prng: &mut Prng) -> Option<Command> {
         0 | 1 => Command::SetFilling { batch, members: vec![live], term: TERM },
         2 | 3 => {
             let who = filling?;
-            Command::AddReplica { batch, by, who, stint: config.stint_of(who)? }
+            Command::AddReplica { batch, by, who, transfer_id: config.transfer_id_of(who)? }
         }
         4 => Command::RemoveReplica { batch, by, victim: in_sync, is_planned: true },
         5 => Command::TakeOver { batch, by: in_sync },

@@ -4,7 +4,7 @@ use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Instant;
 
-use super::{Accuser, RANK, REPEAT};
+use super::{FailoverProposer, RANK, REPEAT};
 use crate::map::command::{Batch, Command};
 use crate::map::node::{Announcement, NodeName};
 use crate::map::slot_set::SlotSet;
@@ -32,7 +32,7 @@ fn three() -> Map {
         let members = vec![who];
         apply(&mut map, Command::SetFilling { batch: batch.clone(), members, term: TERM });
         let (stint, batch) = (map.idx, Batch { as_of: map.idx, ..batch });
-        apply(&mut map, Command::AddReplica { batch, by: FOUNDER, who, stint });
+        apply(&mut map, Command::AddReplica { batch, by: FOUNDER, who, transfer_id: stint });
     }
     map
 }
@@ -49,7 +49,7 @@ fn apply(map: &mut Map, command: Command) {
 fn a_dead_primary_is_taken_over_by_rank_and_asked_for_again_after_a_while() {
     let mut map = three();
     apply(&mut map, Command::DeclareDead { member: FOUNDER, term: None });
-    let mut accuser = Accuser::default();
+    let mut accuser = FailoverProposer::default();
     let mut takes_over = |now: Instant| {
         // Without the right to accuse: the map says it.
         let commands = accuser.accuse(now, (member(3), &map), std::iter::empty(), Instant(0));
@@ -69,7 +69,7 @@ fn a_dead_primary_is_taken_over_by_rank_and_asked_for_again_after_a_while() {
 #[test]
 fn a_suspected_backup_is_removed_from_the_map_of_the_day_while_there_is_a_right_to_say_so() {
     let mut map = three();
-    let mut accuser = Accuser::default();
+    let mut accuser = FailoverProposer::default();
     let mut now = Instant(1_000_000_000);
     let mut removed = |map: &Map, until: Instant| {
         now = now.after(REPEAT);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ringhold_types::prng::Prng;
 
 use super::*;
-use crate::balancer::planner::Scales;
+use crate::balancer::planner::LoadModel;
 use crate::balancer::report::{Cost, LoadReport, SlotCost};
 use crate::map::balancing::{Cause, Decision, Means, Outcome, Tuning};
 
@@ -36,9 +36,9 @@ fn reports(map: &Map, costs: &Costs) -> BTreeMap<Member, LoadReport> {
     map.members().map(|member| (member, of(member))).collect()
 }
 
-fn scales(map: &Map, reports: &BTreeMap<Member, LoadReport>) -> Scales {
+fn scales(map: &Map, reports: &BTreeMap<Member, LoadReport>) -> LoadModel {
     let told = reports.iter().map(|(member, report)| (*member, report)).collect();
-    Scales::new(map, &told, &SlotSet::default()).expect("all have told their load")
+    LoadModel::new(map, &told, &SlotSet::default()).expect("all have told their load")
 }
 
 impl Led {

@@ -76,9 +76,9 @@ impl Log {
         let (batch, term) = (self.batch(slot), TERM);
         assert!(self.apply(Command::SetFilling { batch, members: vec![who], term }));
         let by = self.map.slot(slot).primary.expect("it has a primary");
-        let stint = self.map.slot(slot).stint_of(who).expect("it is being filled");
+        let stint = self.map.slot(slot).transfer_id_of(who).expect("it is being filled");
         let batch = self.batch(slot);
-        assert!(self.apply(Command::AddReplica { batch, by, who, stint }));
+        assert!(self.apply(Command::AddReplica { batch, by, who, transfer_id: stint }));
     }
 }
 
@@ -208,20 +208,20 @@ fn who_was_filled_in_this_stint_is_added() {
     }));
     assert!(log.apply(fill(vec![member(2)])));
     let stint = log.map.idx;
-    assert_eq!(log.map.slot(SLOT).stint_of(member(2)), Some(stint));
+    assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), Some(stint));
     let batch = log.batch(SLOT);
     assert!(log.apply(Command::SetFilling { batch, members: vec![member(3), member(2)], term }));
-    assert_eq!(log.map.slot(SLOT).stint_of(member(2)), Some(stint), "it keeps its stint");
+    assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), Some(stint), "it keeps its stint");
     let add = |log: &mut Log, by, who, stint| {
         let batch = log.batch(SLOT);
-        log.apply(Command::AddReplica { batch, by, who, stint })
+        log.apply(Command::AddReplica { batch, by, who, transfer_id: stint })
     };
     assert!(!add(&mut log, member(3), member(2), stint), "only the primary adds");
     assert!(!add(&mut log, FOUNDER, member(3), stint), "of another stint");
     assert!(add(&mut log, FOUNDER, member(2), stint));
     assert_eq!(log.map.slot(SLOT).isr[..], [FOUNDER, member(2)]);
-    assert_eq!(log.map.slot(SLOT).stint_of(member(2)), None);
-    let stint = log.map.slot(SLOT).stint_of(member(3)).expect("still being filled");
+    assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), None);
+    let stint = log.map.slot(SLOT).transfer_id_of(member(3)).expect("still being filled");
     assert!(log.apply(Command::DeclareDead { member: member(3), term: None }));
     assert!(!add(&mut log, FOUNDER, member(3), stint), "the dead are not added");
 }

@@ -37,7 +37,7 @@ fn pair() -> Map {
     assert_eq!(SlotCounts::of(&map).moving, ALL);
     assert_eq!(why(&map, Slot::MIN), "a copy is on its way to b");
     let (batch, stint) = (all(map.idx), map.idx);
-    apply(&mut map, Command::AddReplica { batch, by: FOUNDER, who: SECOND, stint });
+    apply(&mut map, Command::AddReplica { batch, by: FOUNDER, who: SECOND, transfer_id: stint });
     assert_eq!(
         SlotCounts::of(&map),
         SlotCounts { served: ALL, replicated: ALL, degraded: 0, moving: 0, resets: 0 }

@@ -5,15 +5,15 @@ use ringhold_types::prng::Prng;
 use ringhold_types::slot::{SLOTS, Slot};
 
 use super::Table;
-use crate::map::Config;
+use crate::map::SlotConfig;
 use crate::map::slot_set::SlotSet;
 
-type List = Vec<Config>;
+type List = Vec<SlotConfig>;
 
 fn first(count: u16) -> (Table, List) {
-    let config = Config { ver: MapIdx(1), generation: Generation(1), ..Config::default() };
+    let config = SlotConfig { ver: MapIdx(1), generation: Generation(1), ..SlotConfig::default() };
     let mut list = vec![config.clone(); usize::from(count)];
-    list.resize(usize::from(SLOTS), Config::default());
+    list.resize(usize::from(SLOTS), SlotConfig::default());
     (Table::of_first(count, config), list)
 }
 
@@ -25,7 +25,7 @@ fn next((table, list): &(Table, List), idx: u64, count: u16, prng: &mut Prng) ->
     let slots: SlotSet =
         slots.filter_map(|slot| u16::try_from(slot).ok().and_then(Slot::new)).collect();
     let spared = prng.below(4);
-    let change = |config: &mut Config| {
+    let change = |config: &mut SlotConfig| {
         let is_meant = config.epoch.0 % 4 != spared;
         if is_meant {
             (config.ver, config.epoch) = (MapIdx(idx), Epoch(config.epoch.0 + 1));
@@ -51,7 +51,7 @@ fn a_table_says_what_a_list_would() {
             let runs = table.runs().into_iter();
             let listed = runs.flat_map(|(count, config)| std::iter::repeat_n(config, count));
             assert!(listed.eq(&list));
-            let is_late = |config: &Config| config.epoch > Epoch(2);
+            let is_late = |config: &SlotConfig| config.epoch > Epoch(2);
             let late = Slot::all().filter(|slot| is_late(&list[slot.index()])).collect();
             assert!(table.slots_where(is_late) == late);
             let back = usize::try_from(prng.below(versions.len() as u64)).expect("an index");

@@ -2,11 +2,11 @@
 
 use ringhold_types::time::Instant;
 
-use super::{Agenda, Next, PATIENCE};
+use super::{Next, PATIENCE, Scheduler};
 
 #[test]
 fn what_is_fenced_is_left_alone_until_the_first_fence_ends() {
-    let mut agenda = Agenda::new(100);
+    let mut agenda = Scheduler::new(100);
     agenda.fence(3, Instant(10));
     agenda.fence(4, Instant(20));
     assert!((0..=10).all(|at| agenda.due(Instant(at)).is_empty()));
@@ -22,7 +22,7 @@ fn what_is_fenced_is_left_alone_until_the_first_fence_ends() {
 
 #[test]
 fn what_waits_has_its_turn_in_each_fifth_tick_and_what_is_urgent_in_each() {
-    let mut agenda = Agenda::new(200);
+    let mut agenda = Scheduler::new(200);
     (0..200).for_each(|idx| agenda.wake(idx));
     assert_eq!(agenda.due(Instant(0)).len(), 200, "all have just happened");
     let next = |idx: usize| match idx {

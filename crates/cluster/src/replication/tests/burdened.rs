@@ -121,10 +121,14 @@ fn a_slot_goes_on_without_the_one_backup_that_is_slow() {
         for (proposal, slots) in proposals {
             if let Proposal::Remove { victim } = proposal {
                 removed.entry(victim).or_insert(ms);
-            } else if let Proposal::Add { who, stint } = proposal {
+            } else if let Proposal::Add { who, transfer_id: stint } = proposal {
                 let idx = MapIdx(map.idx.0 + 1);
                 let batch = Batch { slots, as_of: map.idx };
-                map.apply(idx, 1, &[Command::AddReplica { batch, by: FOUNDER, who, stint }]);
+                map.apply(
+                    idx,
+                    1,
+                    &[Command::AddReplica { batch, by: FOUNDER, who, transfer_id: stint }],
+                );
                 replicas.set_view(now, view_of(&map, FOUNDER), store, &mut out);
             }
         }
@@ -186,7 +190,7 @@ fn a_backup_without_room_waits_for_it_and_then_gives_up() {
     let mut replicas = Replicas::new(view_of(&Map::unknown(), me), 0, SHARDS);
     let mut out = Outbox::default();
     replicas.set_view(at(0), view_of(&map, me), store, &mut out);
-    let stint = map.slot(slot).stint_of(me).expect("it is to be filled");
+    let stint = map.slot(slot).transfer_id_of(me).expect("it is to be filled");
     let (epoch, sid, ver) = (Epoch(1), 1, MapIdx(3));
     let base = Position::default();
     let replicate = |from: u64| Body::Replicate {
@@ -203,7 +207,8 @@ fn a_backup_without_room_waits_for_it_and_then_gives_up() {
         let answer = std::mem::take(&mut out.messages).pop();
         answer.map(|(_, message)| message.body)
     };
-    let start = Body::TransferStart { epoch, generation: Generation(1), sid, ver, stint };
+    let start =
+        Body::TransferStart { epoch, generation: Generation(1), sid, ver, transfer_id: stint };
     assert_eq!(tell(0, true, start), None);
     let done =
         Body::TransferDone { sid, number: 1, base, tail: smallvec![], stamp: Stamp::default() };
@@ -223,19 +228,20 @@ fn a_backup_without_room_waits_for_it_and_then_gives_up() {
 fn a_void_copy_serves_its_slot_anew_though_it_learns_of_resignation_and_reset_at_once() {
     let (_, mut map, [me, _]) = maps();
     let slot = Slot::new(0).expect("the first");
-    let stint = map.slot(slot).stint_of(me).expect("it is to be filled");
+    let stint = map.slot(slot).transfer_id_of(me).expect("it is to be filled");
     let (store, out) = (&mut Sink { has_room: true }, &mut Outbox::default());
     let mut replicas = Replicas::new(view_of(&Map::unknown(), me), 0, SHARDS);
     replicas.set_view(at(0), view_of(&map, me), store, out);
     let (epoch, generation) = (Epoch(1), Generation(1));
-    let body = Body::TransferStart { epoch, generation, sid: 1, ver: map.idx, stint };
+    let body = Body::TransferStart { epoch, generation, sid: 1, ver: map.idx, transfer_id: stint };
     replicas.receive(at(0), (FOUNDER, &Message { slot, body }), store, out);
     let mut decide = |command: &dyn Fn(Batch) -> Command| {
         let batch = Batch { slots: SlotSet::from_iter([slot]), as_of: map.idx };
         map.apply(MapIdx(map.idx.0 + 1), 1, &[command(batch)]);
         view_of(&map, me)
     };
-    let added = decide(&|batch| Command::AddReplica { batch, by: FOUNDER, who: me, stint });
+    let added =
+        decide(&|batch| Command::AddReplica { batch, by: FOUNDER, who: me, transfer_id: stint });
     replicas.set_view(at(1), added, store, out);
     assert!(replicas.replica(slot).is_void, "it is in sync by the map, and was never filled");
 

@@ -301,8 +301,8 @@ impl Stage {
         let mut proposals = Proposals::new();
         self.with(by, |node, _| node.replicas.propose(now, Additions::Proposed, &mut proposals));
         let as_command = |proposal| match proposal {
-            Proposal::Add { who, stint } => {
-                Command::AddReplica { batch: batch.clone(), by, who, stint }
+            Proposal::Add { who, transfer_id: stint } => {
+                Command::AddReplica { batch: batch.clone(), by, who, transfer_id: stint }
             }
             Proposal::Resign => Command::Resign { batch: batch.clone(), by },
             Proposal::HandOver { to } => Command::HandOver { batch: batch.clone(), by, to },

@@ -436,7 +436,9 @@ impl World {
             }
             let batch = Batch { slots, as_of: idx };
             commands.push(match proposal {
-                Proposal::Add { who, stint } => Command::AddReplica { batch, by: me, who, stint },
+                Proposal::Add { who, transfer_id: stint } => {
+                    Command::AddReplica { batch, by: me, who, transfer_id: stint }
+                }
                 Proposal::HandOver { to } => Command::HandOver { batch, by: me, to },
                 Proposal::Remove { victim } => {
                     Command::RemoveReplica { batch, by: me, victim, is_planned: true }
@@ -457,7 +459,7 @@ impl World {
                 node.accused_at.insert(suspect, last);
                 continue;
             }
-            let batch = |is_it: &dyn Fn(&crate::map::Config) -> bool| Batch {
+            let batch = |is_it: &dyn Fn(&crate::map::SlotConfig) -> bool| Batch {
                 slots: slots().filter(|&slot| is_it(map.slot(slot))).collect(),
                 as_of: idx,
             };

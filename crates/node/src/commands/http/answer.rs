@@ -8,9 +8,9 @@ use ringhold_wire::http::decode::{Method, Refusal, Request};
 use ringhold_wire::http::encode::{Head, problem};
 
 use super::too_large;
-use crate::limits::HOT;
+use crate::limits::HOT_KEY_MARKER;
 use crate::output::Output;
-use crate::session::Fate;
+use crate::session::Disposition;
 use crate::state::NodeState;
 
 /// What a cache in front may make of an entry (RFC 9111, RFC 5861), and where it came from (RFC 9211).
@@ -39,7 +39,7 @@ impl Freshness {
     }
 
     fn fields(self, head: &mut Head<'_>) {
-        let detail = if self.is_spread { HOT } else { "" };
+        let detail = if self.is_spread { HOT_KEY_MARKER } else { "" };
         let Some(ttl_s) = self.ttl_s else {
             head.fields(b"cache-status: ringhold; hit").fields(detail.as_bytes()).fields(b"\r\n");
             return;
@@ -56,7 +56,7 @@ impl Freshness {
 /// The answer to one request, as it is written.
 pub(super) struct Answer<'a> {
     pub(super) node: &'a NodeState,
-    pub(super) fate: Fate,
+    pub(super) fate: Disposition,
     pub(super) out: &'a mut Output,
     /// The request's key, if it has one.
     pub(super) at: Option<KeyHash>,
@@ -78,7 +78,7 @@ impl<'a> Answer<'a> {
     ) -> Self {
         Self {
             node,
-            fate: if request.is_keep_alive { Fate::Open } else { Fate::Close },
+            fate: if request.is_keep_alive { Disposition::Open } else { Disposition::Close },
             out,
             at: Some(at),
             is_hit: None,
@@ -93,7 +93,7 @@ impl<'a> Answer<'a> {
         head.fields(self.out.date.line());
         head.fields(self.node.http_fields.as_bytes());
         head.number("ringhold-map", self.node.newest.idx());
-        if self.fate == Fate::Close {
+        if self.fate == Disposition::Close {
             head.field("connection", b"close");
         } else if self.is_keep_alive_told {
             head.field("connection", b"keep-alive");

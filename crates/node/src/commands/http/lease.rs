@@ -8,12 +8,12 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::Request;
 
 use super::answer::Answer;
-use crate::shard::access::{Access, Cells};
+use crate::shard::access::{Access, ShardLocks};
 use crate::shard::fill_leases::{Claim, Grant};
-use crate::shard::{Key, ShardCell};
+use crate::shard::{Key, ShardState};
 
 /// 204 to who gives a lease back; else 200 with a fresh value, or with a stale one that another is renewing; 201 to who fills; 202 to who waits.
-pub(super) fn fill_lease<C: Cells>(
+pub(super) fn fill_lease<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
     access: &mut Access<'_, C>,
@@ -67,7 +67,7 @@ pub(super) fn fill_lease<C: Cells>(
 
 /// Answers with the value if there is one, which is to be fresh for so much longer if a time is given; whether there was.
 fn answer_with(
-    cell: &ShardCell,
+    cell: &ShardState,
     key: Key<'_>,
     now: Now,
     answer: &mut Answer<'_>,

@@ -11,10 +11,10 @@ use super::answer::{Answer, wide};
 use super::{holds, terms_of};
 use crate::args::LargeArg;
 use crate::shard::Key;
-use crate::shard::access::{Access, Cells, with_room};
+use crate::shard::access::{Access, ShardLocks, with_room};
 
 /// `:incr`: a missing counter begins at `initial=` and gets `ttl=`; one that is there keeps its time to live.
-pub(super) fn incr<C: Cells>(
+pub(super) fn incr<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
     access: &mut Access<'_, C>,
@@ -46,7 +46,7 @@ pub(super) fn incr<C: Cells>(
 }
 
 /// `:touch`: value and version stay.
-pub(super) fn touch<C: Cells>(
+pub(super) fn touch<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
     access: &mut Access<'_, C>,
@@ -75,7 +75,7 @@ pub(super) fn touch<C: Cells>(
 }
 
 /// `:append` and `:prepend`: a missing key begins as an empty value.
-pub(super) fn join<C: Cells>(
+pub(super) fn join<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
     (body, large): (&[u8], Option<&mut LargeArg>),

@@ -5,9 +5,9 @@ use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::command::Command;
 use ringhold_types::time::Instant;
 
-use super::{ASK_EVERY, Core, Output, To, last_incarnation, send};
+use super::{ASK_EVERY, Controller, Output, To, last_incarnation, send};
 
-impl Core {
+impl Controller {
     /// Asks the seeds for the map and the leader, and the leader for a place in the map, until this process is in it.
     pub(super) fn try_to_register(&mut self, now: Instant, out: &mut Vec<Output>) {
         if now.since(self.asked_leader_at) < ASK_EVERY {

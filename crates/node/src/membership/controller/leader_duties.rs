@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::failover::Unheard;
+use ringhold_cluster::failover::Suspicions;
 use ringhold_cluster::failover::proposer::RIGHT;
 use ringhold_cluster::leader::{Lead, LeadOut};
 use ringhold_cluster::map::command::Command;
@@ -18,7 +18,7 @@ use ringhold_cluster::meta::output::MetaOut;
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::Instant;
 
-use super::{Core, Dialled, Output, Sender, To, member_of, reply_to, send};
+use super::{Controller, Dialled, Output, Sender, To, member_of, reply_to, send};
 
 /// The most commands that wait to be proposed; who asked for one more asks again.
 const COMMANDS_MAX: usize = 1024;
@@ -49,7 +49,7 @@ struct Claim {
     command: Command,
 }
 
-impl Core {
+impl Controller {
     /// Whether nothing that a fault has begun is under way here: it suspects nobody, and as the leader it holds no
     /// accusation and has nothing to propose or to commit.
     #[must_use]
@@ -193,7 +193,7 @@ impl Core {
         &mut self,
         now: Instant,
         (member, id): (Member, u64),
-        (unheard, have): (Unheard, MapIdx),
+        (unheard, have): (Suspicions, MapIdx),
         out: &mut Vec<Output>,
     ) {
         let Some(leading) = &mut self.leading else {

@@ -3,20 +3,20 @@
 use std::collections::BTreeSet;
 
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::failover::Unheard;
+use ringhold_cluster::failover::Suspicions;
 use ringhold_cluster::map::command::Command;
-use ringhold_cluster::timing::{META_LEASE, PERIOD};
+use ringhold_cluster::timing::{HEARTBEAT_PERIOD, META_LEASE};
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
-use super::{ASK_EVERY, Core, Output, To, send};
+use super::{ASK_EVERY, Controller, Output, To, send};
 
 /// The metadata heartbeats whose send time is remembered.
 const META_SENT_MAX: usize = 64;
 /// Without an answer of the leader for so long a node asks who leads.
-pub(super) const LEADER_LOST: Duration = PERIOD.saturating_mul(3);
+pub(super) const LEADER_LOST: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
 
-impl Core {
+impl Controller {
     /// Tells the metadata leader that this node is there, and looks for the leader when there is none that answers.
     pub(super) fn tell_leader(&mut self, now: Instant, me: Member, out: &mut Vec<Output>) {
         let is_lost = now.since(self.meta_answered) > LEADER_LOST || self.leader.is_none();
@@ -28,7 +28,7 @@ impl Core {
         }
         let suspects: BTreeSet<Member> = self.heartbeats.suspects(now).collect();
         let is_new = !suspects.is_subset(&self.told_suspects);
-        if now.since(self.meta_sent_at) < PERIOD && !is_new {
+        if now.since(self.meta_sent_at) < HEARTBEAT_PERIOD && !is_new {
             return;
         }
         let Some(leader) = self.leader() else { return };
@@ -41,7 +41,7 @@ impl Core {
         self.told_suspects.clone_from(&suspects);
         let (id, have) = (self.meta_id, self.map.idx);
         let suspects = suspects.into_iter().collect();
-        let unheard = Unheard { suspects, around: self.around.clone() };
+        let unheard = Suspicions { suspects, around: self.around.clone() };
         let beat = Control::MetaBeat { id, unheard, have };
         self.send_or_take(now, leader, beat, out);
         if self.map.settings.is_auto_reset && !self.map.is_leased(me) {

@@ -8,10 +8,10 @@ use ringhold_types::id::{Member, NodeId};
 use ringhold_types::time::Instant;
 
 use super::leader_tracker::LEADER_LOST;
-use super::{Core, Output};
+use super::{Controller, Output};
 use crate::membership::peers::Call;
 
-impl Core {
+impl Controller {
     /// Has the next node called whose process is gone.
     pub(super) fn call_next(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(me) = self.me.filter(|_| self.is_caller(now)) else { return };

@@ -17,12 +17,12 @@ use ringhold_cluster::meta::membership::RaftId;
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::time::Instant;
 
-use super::{Core, Output};
+use super::{Controller, Output};
 
 /// Terms that a new log leaves out, so that nothing that is still said of the old one disturbs it.
 const TERMS_SKIPPED: u64 = 1 << 20;
 
-impl Core {
+impl Controller {
     /// Whether a leader whom a majority of the voters follows has answered lately.
     #[must_use]
     pub fn is_led(&self, now: Instant) -> bool {

@@ -5,7 +5,7 @@ mod sick;
 use std::sync::Arc;
 
 use ringhold_cluster::control_message::Control;
-use ringhold_cluster::failover::Unheard;
+use ringhold_cluster::failover::Suspicions;
 use ringhold_cluster::failover::detector::Beat;
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{Announcement, NodeName, NodeState};
@@ -19,7 +19,7 @@ use ringhold_types::slot::SLOTS;
 use ringhold_types::time::Instant;
 
 use super::voters::{Candidate, Presence, changes};
-use super::{Core, Dialled, Identity, Input, Output, Sender};
+use super::{Controller, Dialled, Identity, Input, Output, Sender};
 use crate::membership::peers::Call;
 
 fn name(text: &str) -> NodeName {
@@ -43,26 +43,26 @@ fn founded() -> Map {
 }
 
 /// A process that knows `map` and is not in it.
-fn joining(map: &Map) -> Core {
+fn joining(map: &Map) -> Controller {
     let identity = Identity {
         name: name("j"),
         announced: Announcement::of(9, 9, "j"),
         seed: 1,
         durability: Durability::Memory,
     };
-    let mut core = Core::join(Instant(0), identity);
+    let mut core = Controller::join(Instant(0), identity);
     tell(&mut core, Control::MapWhole { map: Arc::new(map.clone()) });
     core
 }
 
-fn tell(core: &mut Core, control: Control) -> Vec<Output> {
+fn tell(core: &mut Controller, control: Control) -> Vec<Output> {
     let mut out = Vec::new();
     let input = Input::Received { from: Sender::Stranger(1), control };
     core.step(Instant(1), input, &mut out);
     out
 }
 
-fn told_leader(core: &mut Core, term: u64, leader: Member) -> Option<Member> {
+fn told_leader(core: &mut Controller, term: u64, leader: Member) -> Option<Member> {
     tell(core, Control::LeaderIs { term, leader });
     core.leader()
 }
@@ -262,14 +262,14 @@ fn a_learner_that_is_gone_makes_room() {
 }
 
 /// Registers `text` in the cluster that `core` leads.
-fn admit(core: &mut Core, text: &str, nonce: u128) {
+fn admit(core: &mut Controller, text: &str, nonce: u128) {
     let mut out = Vec::new();
     let input = Input::Operate { command: register(text, 0, nonce) };
     core.step(Instant(1), input, &mut out);
 }
 
 /// The nodes that are called within so many ticks, one after another.
-fn called(core: &mut Core, from: u64, ticks: u64) -> Vec<u32> {
+fn called(core: &mut Controller, from: u64, ticks: u64) -> Vec<u32> {
     let mut out = Vec::new();
     for tick in 0..ticks {
         core.step(Instant(from + tick * 10_000), Input::Tick { is_short: false }, &mut out);
@@ -281,7 +281,7 @@ fn called(core: &mut Core, from: u64, ticks: u64) -> Vec<u32> {
 }
 
 /// A node that has founded a cluster, acts on its map, and leads.
-fn leading() -> Core {
+fn leading() -> Controller {
     let identity = Identity {
         name: name("a"),
         announced: Announcement::of(1, 7, "a"),
@@ -290,7 +290,7 @@ fn leading() -> Core {
     };
     let settings = Settings::STANDARD;
     let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
-    Core::found(Instant(0), identity, founding, &mut Vec::new())
+    Controller::found(Instant(0), identity, founding, &mut Vec::new())
 }
 
 #[test]
@@ -326,7 +326,7 @@ fn only_who_is_alone_and_has_the_name_follows_a_call() {
 const B: Member = Member { node: NodeId(2), incarnation: Incarnation(1) };
 
 /// The shards of `core` act on its newest view.
-fn act(core: &mut Core) -> Vec<Output> {
+fn act(core: &mut Controller) -> Vec<Output> {
     let mut out = Vec::new();
     core.step(Instant(1), Input::Applied { idx: core.view().map.idx }, &mut out);
     out
@@ -349,7 +349,8 @@ fn who_has_acknowledged_nothing_of_the_log_gets_no_vote() {
     }
     for tick in 1..100 {
         let now = Instant(tick * 10_000_000);
-        let control = Control::MetaBeat { id: tick, unheard: Unheard::default(), have: MapIdx(0) };
+        let control =
+            Control::MetaBeat { id: tick, unheard: Suspicions::default(), have: MapIdx(0) };
         core.step(now, Input::Received { from: Sender::Member(B), control }, &mut Vec::new());
         core.step(now, Input::Tick { is_short: false }, &mut Vec::new());
     }
@@ -358,7 +359,7 @@ fn who_has_acknowledged_nothing_of_the_log_gets_no_vote() {
 }
 
 /// A leader with another member, `b`; its shards are about to learn of a third.
-fn publishing() -> Core {
+fn publishing() -> Controller {
     let mut core = leading();
     act(&mut core);
     admit(&mut core, "b", 2);
@@ -368,7 +369,7 @@ fn publishing() -> Core {
     core
 }
 
-fn beat(core: &mut Core, beat: Beat) -> Vec<Output> {
+fn beat(core: &mut Controller, beat: Beat) -> Vec<Output> {
     let mut out = Vec::new();
     let input = Input::Received { from: Sender::Member(B), control: Control::Beat { beat } };
     core.step(Instant(1), input, &mut out);
@@ -416,7 +417,7 @@ fn a_lease_of_who_knows_a_newer_map_counts_when_the_shards_know_it() {
 fn who_cannot_trust_its_clock_earns_its_leases_anew() {
     let mut core = publishing();
     act(&mut core);
-    let ask = |core: &mut Core, at| {
+    let ask = |core: &mut Controller, at| {
         let mut out = Vec::new();
         core.step(Instant(at), Input::Tick { is_short: false }, &mut out);
         let id_of = |output: &Output| {

@@ -10,7 +10,7 @@ use ringhold_cluster::meta::membership::{Change, Membership, RaftId};
 use ringhold_types::id::NodeId;
 use ringhold_types::time::{Duration, Instant};
 
-use super::{Core, Output};
+use super::{Controller, Output};
 
 /// Between two looks.
 const LOOK: Duration = Duration::from_millis(100);
@@ -23,7 +23,7 @@ const FIVE_FROM: usize = 7;
 /// Of no more nodes that are there three vote better than five.
 const THREE_UP_TO: usize = 3;
 
-impl Core {
+impl Controller {
     pub(super) fn look_after_voters(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(leading) = &mut self.leading else { return };
         if now.since(leading.voters_looked_at) < LOOK {

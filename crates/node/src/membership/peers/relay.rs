@@ -21,7 +21,7 @@ use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encoded_enum, e
 use ringhold_cluster::failover::detector::{DETECT, LEASE};
 use ringhold_cluster::map::Map;
 use ringhold_cluster::testing::coverage::mark;
-use ringhold_cluster::timing::PERIOD;
+use ringhold_cluster::timing::HEARTBEAT_PERIOD;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
@@ -33,11 +33,11 @@ use crate::membership::controller::Sender;
 /// Who was not heard for so long may be behind a cut link: by then its read lease is over, and it is not suspected yet.
 const SILENT: Duration = LEASE;
 /// Who is heard through others for so long, and not directly, is behind a cut link: two heartbeats in a row were lost.
-const SETTLED: Duration = PERIOD.saturating_mul(2);
+const SETTLED: Duration = HEARTBEAT_PERIOD.saturating_mul(2);
 /// A detour on which nothing came for so long leads nowhere.
 const DEAD_END: Duration = DETECT;
 /// Requests of which none arrived for so long are sent again.
-const REPEAT: Duration = PERIOD.saturating_mul(4);
+const REPEAT: Duration = HEARTBEAT_PERIOD.saturating_mul(4);
 /// After a tick that is later than this nobody was silent: what waits in the sockets was not heard yet.
 const LATE: Duration = DETECT.checked_div(4).expect("not by zero");
 

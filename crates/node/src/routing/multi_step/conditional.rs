@@ -14,7 +14,7 @@ use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
 use super::exec::Replies;
-use super::{Failed, Next, Procedure, Request};
+use super::{Failed, MultiStepCommand, Next, Request};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::routing::merge::{Tally, head, replies};
@@ -56,7 +56,7 @@ pub(super) fn begin_msetnx(
     args: Args<'_>,
     session: &RespSession,
     seed: HashSeed,
-) -> Result<(Procedure, Next), Failure> {
+) -> Result<(MultiStepCommand, Next), Failure> {
     if args.len().is_multiple_of(2) {
         return Err(Failure::arity(CommandId::MSetNx.command()));
     }
@@ -82,7 +82,7 @@ impl Conditional {
         kind: Kind,
         parts: Vec<(Phase, Request)>,
         protocol: Protocol,
-    ) -> (Procedure, Next) {
+    ) -> (MultiStepCommand, Next) {
         let all = parts.iter().filter(|(_, request)| request.is_write).count();
         let replies = vec![Vec::new(); parts.len()];
         let mut unsent: BTreeMap<Phase, Vec<_>> = BTreeMap::new();
@@ -92,7 +92,7 @@ impl Conditional {
         let (sent, tally) = ((Phase::Check, Vec::new()), Tally { done: 0, in_doubt: 0, all });
         let mut conditional = Self { kind, protocol, unsent, sent, replies, tally };
         let next = conditional.go_on();
-        (Procedure::Conditional(conditional), next)
+        (MultiStepCommand::Conditional(conditional), next)
     }
 
     pub(super) fn held_len(&self) -> usize {

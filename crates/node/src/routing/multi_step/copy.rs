@@ -17,7 +17,7 @@ use ringhold_types::slot::Slot;
 use ringhold_wire::resp::reply::Item;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{Failed, Next, Procedure, Request, error};
+use super::{Failed, MultiStepCommand, Next, Request, error};
 use crate::args::Args;
 use crate::commands::copy_options;
 use crate::error::Failure;
@@ -57,7 +57,7 @@ pub(super) fn begin(
     (id, args): (CommandId, Args<'_>),
     namespace: NamespaceId,
     seed: HashSeed,
-) -> Result<(Procedure, Next), Failure> {
+) -> Result<(MultiStepCommand, Next), Failure> {
     let (database, may_replace) = if id == CommandId::Copy {
         copy_options(args, namespace)?
     } else {
@@ -73,7 +73,7 @@ pub(super) fn begin(
     let mut copying =
         Copying { id, source, target, may_replace, attempts: 0, state: State::Reading };
     let next = copying.read();
-    Ok((Procedure::Copy(copying), next))
+    Ok((MultiStepCommand::Copy(copying), next))
 }
 
 impl Copying {

@@ -14,7 +14,7 @@ use ringhold_wire::resp::command::command;
 use ringhold_wire::resp::table::CommandId;
 
 use super::conditional::{Conditional, Kind, Phase};
-use super::{Next, Placement, Procedure, Request};
+use super::{MultiStepCommand, Next, Placement, Request};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::routing::merge::{Merge, elements, merge};
@@ -55,7 +55,7 @@ pub(super) fn begin(
     queue: &Queue,
     session: &RespSession,
     placement: Placement<'_>,
-) -> Result<(Procedure, Next), Failure> {
+) -> Result<(MultiStepCommand, Next), Failure> {
     if session.watched.len() > DETACHED_MIN {
         return Err(Failure::owned(format!(
             "ERR a transaction that involves other nodes can watch at most {DETACHED_MIN} keys"

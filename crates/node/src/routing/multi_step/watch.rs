@@ -6,7 +6,7 @@ use ringhold_cluster::codec::Decode;
 use ringhold_store::hash::{HashSeed, KeyHash};
 use ringhold_wire::resp::reply::Item;
 
-use super::{Failed, Next, Procedure, Request};
+use super::{Failed, MultiStepCommand, Next, Request};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::routing::merge::head;
@@ -23,7 +23,7 @@ pub(super) fn begin(
     args: Args<'_>,
     session: &RespSession,
     seed: HashSeed,
-) -> Result<(Procedure, Next), Failure> {
+) -> Result<(MultiStepCommand, Next), Failure> {
     let namespace = session.namespace;
     let mut new = BTreeMap::new();
     for key in (1..args.len()).map(|idx| args.get(idx)) {
@@ -39,7 +39,7 @@ pub(super) fn begin(
         .values()
         .map(|(at, key)| Request::read(at.slot, namespace, &[b"CLUSTER", b"KEY-WATCH", key]));
     let next = if new.is_empty() { ok() } else { Next::Round(requests.collect()) };
-    Ok((Procedure::Watch(Watching { keys: new.into_values().collect() }), next))
+    Ok((MultiStepCommand::Watch(Watching { keys: new.into_values().collect() }), next))
 }
 
 impl Watching {

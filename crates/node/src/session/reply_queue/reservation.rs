@@ -7,7 +7,7 @@
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
 
-use super::Backlog;
+use super::ReplyQueue;
 use crate::buffer_budget::FREE_LEN_MAX;
 
 /// The most bytes of answers to reads that a connection keeps behind the reply that leaves next.
@@ -39,7 +39,7 @@ pub(crate) enum Resume {
     Last,
 }
 
-impl Backlog {
+impl ReplyQueue {
     /// What an answer of `len` bytes needs that has come with this ticket, by `map`.
     pub(crate) fn claim(&mut self, number: u32, map: MapIdx, len: usize) -> Claim {
         let (is_first, answers_len) = (self.row_of(number) == Some(0), self.answers_len);

@@ -10,7 +10,7 @@ use ringhold_types::slot::SLOTS;
 use std::sync::Arc;
 
 use super::*;
-use crate::buffer_budget::{FREE_LEN_MAX, Held};
+use crate::buffer_budget::{BufferBudget, FREE_LEN_MAX};
 use crate::forward_frame::{place_of, ticket_of};
 use crate::routing::merge::Merge;
 use crate::routing::split::Kind;
@@ -40,7 +40,7 @@ fn view() -> View {
 
 /// A backlog whose time goes on by hand.
 struct World {
-    backlog: Backlog,
+    backlog: ReplyQueue,
     view: View,
     now: Instant,
     sent: usize,
@@ -48,7 +48,7 @@ struct World {
 
 impl World {
     fn new() -> Self {
-        Self { backlog: Backlog::default(), view: view(), now: Instant(1), sent: 0 }
+        Self { backlog: ReplyQueue::default(), view: view(), now: Instant(1), sent: 0 }
     }
 
     fn push(&mut self, first: u32, waits: Waits, text: &str) {
@@ -76,9 +76,9 @@ fn commits(left: u32, is_write: bool) -> Waits {
     Waits::Commits { left, is_write, again: None }
 }
 
-fn asked(is_write: bool) -> Box<Parts> {
+fn asked(is_write: bool) -> Box<Scatter> {
     let part = Part::new(vec![0; 32], Route::Slot(Slot::MIN), is_write);
-    Box::new(Parts::new(vec![part], Merge::One))
+    Box::new(Scatter::new(vec![part], Merge::One))
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn parts(of: &[Route], merge: Merge) -> Waits {
     // What asks begins with a 1.
     let frame = [&[1][..], &[0; 31]].concat();
     let parts = of.iter().map(|&to| Part::new(frame.clone(), to, true));
-    Waits::Others(Box::new(Parts::new(parts.collect(), merge)))
+    Waits::Others(Box::new(Scatter::new(parts.collect(), merge)))
 }
 
 #[test]
@@ -301,7 +301,11 @@ fn who_joins_while_all_members_are_asked_is_asked_too() {
     let members = vec![newcomer];
     map.apply(MapIdx(3), 1, &[Command::SetFilling { batch: batch(2), members, term: 1 }]);
     let (who, stint) = (newcomer, MapIdx(3));
-    map.apply(MapIdx(4), 1, &[Command::AddReplica { batch: batch(3), by: FOUNDER, who, stint }]);
+    map.apply(
+        MapIdx(4),
+        1,
+        &[Command::AddReplica { batch: batch(3), by: FOUNDER, who, transfer_id: stint }],
+    );
     let half = Batch { slots: [Slot::MIN].into_iter().collect(), as_of: MapIdx(4) };
     map.apply(MapIdx(5), 1, &[Command::HandOver { batch: half, by: FOUNDER, to: newcomer }]);
     assert!(world.backlog.answer(0, MapIdx(1), Outcome::Elsewhere(MapIdx(5))));
@@ -480,7 +484,7 @@ fn reading(world: &mut World, count: u32) -> Session {
 
 #[test]
 fn answers_that_a_client_does_not_take_are_dropped_and_asked_for_in_their_turn() {
-    let (mut world, held, value) = (World::new(), Held::default(), vec![b'v'; 3 << 20]);
+    let (mut world, held, value) = (World::new(), BufferBudget::default(), vec![b'v'; 3 << 20]);
     let mut session = reading(&mut world, 30);
     for number in 0..30 {
         assert!(session.answered(number, MapIdx(0), Outcome::Done(&value), &held));
@@ -501,7 +505,7 @@ fn answers_that_a_client_does_not_take_are_dropped_and_asked_for_in_their_turn()
 
 #[test]
 fn when_all_connections_hold_too_much_one_keeps_its_next_answer() {
-    let (mut world, held, value) = (World::new(), Held::new(0), vec![b'v'; 1 << 20]);
+    let (mut world, held, value) = (World::new(), BufferBudget::new(0), vec![b'v'; 1 << 20]);
     let mut sessions = [(); 2].map(|()| reading(&mut world, 2));
     for (session, count) in sessions.iter_mut().zip([1, 0]) {
         for number in 0..2 {

@@ -51,7 +51,7 @@ impl World {
     }
 
     /// Asks, and learns from the answer at once.
-    fn ask(&mut self) -> News {
+    fn ask(&mut self) -> Invalidations {
         let news = self.questions.answer((&self.cells, ClusterId(1)), self.since, self.now);
         self.since = Some(news.next);
         self.freshness.learn(self.now.instant, &news);
@@ -212,7 +212,7 @@ fn news_are_read_as_they_were_written_and_nothing_else_is() {
     let mut prng = Prng::new(1);
     let mut slot = || Slot::new(u16::try_from(prng.below(SLOTS.into())).expect("it fits"));
     let changed: Vec<(Slot, u8)> = (1..200).map(|parts| (slot().expect("one"), parts)).collect();
-    let news = News {
+    let news = Invalidations {
         cluster: ClusterId(u128::MAX - 5),
         next: Position { process: u64::MAX, number: 3 },
         is_gap: true,
@@ -220,12 +220,12 @@ fn news_are_read_as_they_were_written_and_nothing_else_is() {
         changed,
     };
     let bytes = news.to_bytes();
-    assert_eq!(News::from_bytes(&bytes).as_ref(), Ok(&news));
+    assert_eq!(Invalidations::from_bytes(&bytes).as_ref(), Ok(&news));
     for len in 0..bytes.len() {
-        assert!(News::from_bytes(&bytes[..len]).is_err(), "{len}");
+        assert!(Invalidations::from_bytes(&bytes[..len]).is_err(), "{len}");
     }
-    assert!(News::from_bytes(&[&*bytes, b"x"].concat()).is_err());
-    assert!(News::from_bytes(b"\x02").is_err(), "another form");
+    assert!(Invalidations::from_bytes(&[&*bytes, b"x"].concat()).is_err());
+    assert!(Invalidations::from_bytes(b"\x02").is_err(), "another form");
     assert_eq!(news.next.to_string().parse(), Ok(news.next));
     for text in ["", "1", "1-", "-", "x-1", "1-2-3"] {
         assert_eq!(text.parse::<Position>(), Err(NoPosition), "{text}");

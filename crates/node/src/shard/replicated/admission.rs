@@ -17,7 +17,7 @@ use ringhold_types::id::{NamespaceId, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now, UnixTime};
 
-use super::super::{Key, ShardCell};
+use super::super::{Key, ShardState};
 use super::{Copied, Touched, hash_of};
 use crate::shard::effect::Writer;
 
@@ -50,7 +50,7 @@ impl Copied {
     }
 }
 
-impl ShardCell {
+impl ShardState {
     /// Whether a request that may write to `slot` may be executed at `now`.
     ///
     /// # Errors

@@ -17,7 +17,7 @@ use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 
-use super::super::ShardCell;
+use super::super::ShardState;
 use super::Copies;
 use crate::shard::effect;
 
@@ -57,7 +57,7 @@ impl Copies<'_, '_> {
     }
 }
 
-impl ShardCell {
+impl ShardState {
     /// Takes a message that needs room, or asks for it.
     pub(super) fn receive_with_room(&mut self, now: Now, from: Member, message: &Message) {
         if let Body::Room { entries } = &message.body {
@@ -130,7 +130,7 @@ impl ShardCell {
     fn give_room(&mut self, now: Now, (slot, from): (Slot, Member), named: &[Written]) {
         let Some(copied) = self.copied() else { return };
         let config = copied.replicas.view().map.slot(slot);
-        let has_copy = config.isr.contains(&from) || config.stint_of(from).is_some();
+        let has_copy = config.isr.contains(&from) || config.transfer_id_of(from).is_some();
         if !has_copy || !copied.replicas.has(slot) {
             return;
         }

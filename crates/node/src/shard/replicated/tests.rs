@@ -20,7 +20,7 @@ use ringhold_types::time::Duration;
 use super::super::Key;
 use super::*;
 use crate::shard::content_types::OwnContentType;
-use crate::shard::invalidation::News;
+use crate::shard::invalidation::Invalidations;
 
 const SEED: u64 = 5;
 const START: Now = Now { instant: Instant(0), unix_micros: 1_800_000_000_000_000 };
@@ -31,16 +31,16 @@ fn later(by: Duration) -> Now {
 }
 
 /// The only shard of a node with 8 MiB that is alone.
-fn bare_shard() -> ShardCell {
+fn bare_shard() -> ShardState {
     let config = EngineConfig { limit: 8 << 20, cores: 1, value_len_max: Some(1 << 20) };
     let mut geometry = Geometry::new(&config).expect("a good limit");
     geometry.shards = 1;
     let budget = Budget::new(&geometry);
-    ShardCell::new(0, &geometry, HashSeed::new(SEED), &budget)
+    ShardState::new(0, &geometry, HashSeed::new(SEED), &budget)
 }
 
 /// The same, whose slots are copies.
-fn shard() -> (ShardCell, Arc<ContentTypes>) {
+fn shard() -> (ShardState, Arc<ContentTypes>) {
     let mut shard = bare_shard();
     let leases = Arc::new(Leases::default());
     let view = View { map: Arc::new(Map::unknown()), me: Member::default(), leases };
@@ -72,7 +72,7 @@ fn value_of(lookup: Lookup<'_>) -> Option<(Vec<u8>, Version, Deadlines)> {
     Some((bytes, entry.version(), entry.deadlines()))
 }
 
-fn apply(shard: &mut ShardCell, slot: Slot, effect: &[u8]) -> Result<(), Refused> {
+fn apply(shard: &mut ShardState, slot: Slot, effect: &[u8]) -> Result<(), Refused> {
     let mut result = Ok(());
     shard.with_copies(START, |_, store, _| result = store.apply(slot, effect));
     result
@@ -140,7 +140,7 @@ fn a_walk_makes_an_equal_copy() {
         assert_eq!(text, if number % 2 == 0 { &b"text/css"[..] } else { b"" });
     }
     // What is deleted there is deleted here, and versions of later writes are later.
-    let stamp = |shard: &mut ShardCell| {
+    let stamp = |shard: &mut ShardState| {
         let mut stamp = Stamp::default();
         shard.with_copies(START, |_, store, _| stamp = store.stamp(slot));
         stamp
@@ -226,13 +226,13 @@ fn the_oldest_copies_are_named_and_those_in_use_are_kept() {
     let mut shard = bare_shard();
     let slot = Slot::of_key(b"{s}");
     shard.shard.set_role(slot, Role::Backup);
-    let write = |shard: &mut ShardCell, number: usize| {
+    let write = |shard: &mut ShardState, number: usize| {
         let name = format!("{{s}}{number}");
         let decision = put(&[b'x'; 500], Deadlines::NEVER, ContentType::NONE);
         shard.update(key(0, name.as_bytes()), START, |_| decision).expect("there is room");
     };
     (0..300).for_each(|number| write(&mut shard, number));
-    let name = |shard: &mut ShardCell| {
+    let name = |shard: &mut ShardState| {
         let mut named = Vec::new();
         shard.shard.name_oldest_copies(u64::MAX, |namespace, at, version| {
             named.push(((namespace, at), version));
@@ -404,7 +404,7 @@ fn view_of(map: &Map, me: Member) -> Arc<View> {
 }
 
 /// Carries what the founder and another member have to say to each other, once there and once back.
-fn exchange(now: Now, first: &mut ShardCell, (second, other): (&mut ShardCell, Member)) {
+fn exchange(now: Now, first: &mut ShardState, (second, other): (&mut ShardState, Member)) {
     for (to, message) in mem::take(first.outbox().expect("it has copies")).messages {
         assert_eq!(to, other);
         second.receive(now, FOUNDER, [(&message, &Probe::NONE)].into_iter());
@@ -417,7 +417,7 @@ fn exchange(now: Now, first: &mut ShardCell, (second, other): (&mut ShardCell, M
 
 /// The founder and another member that has a copy of every slot, in a cluster with a relaxed namespace, 16, a confirm one, 17,
 /// and one that evicts nothing, 18.
-fn pair() -> (ShardCell, ShardCell, Member) {
+fn pair() -> (ShardState, ShardState, Member) {
     let (alone, mut map, newcomer) = with_newcomer();
     let (mut first, mut second) = (bare_shard(), shard().0);
     first.copy(Replicas::alone(view_of(&alone, FOUNDER), 0, 1), Arc::default());
@@ -430,7 +430,7 @@ fn pair() -> (ShardCell, ShardCell, Member) {
         exchange(now, &mut first, (&mut second, newcomer));
     }
     let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(3) };
-    let add = Command::AddReplica { batch, by: FOUNDER, who: newcomer, stint: MapIdx(3) };
+    let add = Command::AddReplica { batch, by: FOUNDER, who: newcomer, transfer_id: MapIdx(3) };
     let modes = [("r", AckMode::Relaxed), ("c", AckMode::Confirm), ("n", AckMode::Strict)];
     let put = modes.map(|(name, ack)| {
         let record = NamespaceRecord {
@@ -455,13 +455,13 @@ fn a_reply_waits_as_its_namespace_says() {
     let slot = Slot::of_key(b"k");
     let [strict, relaxed, confirm] = [0, 16, 17].map(|number| Some(NamespaceId(number)));
     let now = later(Duration::from_secs(3));
-    let write = |first: &mut ShardCell, now| {
+    let write = |first: &mut ShardState, now| {
         let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
         first.update(key(16, b"k"), now, |_| decision).expect("there is room");
         first.flush(now);
     };
     write(&mut first, now);
-    let gates = |first: &ShardCell| {
+    let gates = |first: &ShardState| {
         [strict, relaxed, confirm].map(|namespace| first.gate(slot, namespace, &[key(0, b"k")]))
     };
     let [of_strict, of_relaxed, of_confirm] = gates(&first);
@@ -477,7 +477,7 @@ fn a_reply_waits_as_its_namespace_says() {
     assert_eq!([strict, relaxed].map(|namespace| first.confirm(slot, namespace, now)), [None; 2]);
     let confirmed = first.confirm(slot, confirm, now).expect("the other has to confirm it");
     assert_eq!(first.confirm(slot, confirm, now), Some(confirmed), "once for all of a turn");
-    let replicas = |first: &ShardCell| first.replicas().expect("it has copies").commit(slot);
+    let replicas = |first: &ShardState| first.replicas().expect("it has copies").commit(slot);
     assert!(replicas(&first) < confirmed);
     first.flush(now);
     exchange(now, &mut first, (&mut second, other));
@@ -490,7 +490,7 @@ fn what_is_not_evicted_is_refused_while_a_copy_has_no_room() {
     let (mut first, _, other) = pair();
     let now = later(Duration::from_secs(3));
     first.configure(NamespaceId(18), None, false, now).expect("there is room");
-    let write = |first: &mut ShardCell, namespace: u16, name: &[u8]| {
+    let write = |first: &mut ShardState, namespace: u16, name: &[u8]| {
         let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
         first.update(key(namespace, name), now, |_| decision)
     };
@@ -551,7 +551,7 @@ fn who_is_told_that_an_entry_is_gone_waits_until_every_copy_knows() {
     first.update(key(0, b"k"), at, |_| decision).expect("there is room");
     first.flush(at);
     exchange(at, &mut first, (&mut second, other));
-    let gate = |first: &ShardCell| first.gate(slot, Some(NamespaceId(0)), &[key(0, b"k")]);
+    let gate = |first: &ShardState| first.gate(slot, Some(NamespaceId(0)), &[key(0, b"k")]);
     assert_eq!(gate(&first), None);
     let after = later(Duration::from_secs(4));
     first.tick(after, 100);
@@ -564,7 +564,7 @@ fn who_is_told_that_an_entry_is_gone_waits_until_every_copy_knows() {
 
 #[test]
 fn versions_of_a_slot_that_begins_anew_are_greater_than_all_before() {
-    let write = |shard: &mut ShardCell, ms| {
+    let write = |shard: &mut ShardState, ms| {
         let now = later(Duration::from_millis(ms));
         let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
         shard.update(key(0, b"k"), now, |_| decision).expect("there is room");
@@ -578,8 +578,8 @@ fn versions_of_a_slot_that_begins_anew_are_greater_than_all_before() {
 #[test]
 fn what_a_member_begins_to_serve_counts_as_changed_for_those_who_keep_values() {
     let (mut shard, _) = shard();
-    let ask = |shard: &mut ShardCell, number: u64| {
-        let mut news = News::default();
+    let ask = |shard: &mut ShardState, number: u64| {
+        let mut news = Invalidations::default();
         shard.tell_changes((number - 1, number), START, &mut news);
         news
     };

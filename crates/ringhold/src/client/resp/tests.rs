@@ -77,7 +77,7 @@ fn what_only_http_knows_or_refuses_goes_there() {
 
 /// What an answer says, in which the bytes come `piece` by piece; `None`: no node says that.
 fn heard(bytes: &[u8], kind: Kind, piece: usize) -> Option<String> {
-    let (mut ear, mut end) = (Ear::new(false), 0);
+    let (mut ear, mut end) = (RespDecoder::new(false), 0);
     while end < bytes.len() {
         end = bytes.len().min(end + piece);
         match ear.hear(&bytes[..end], Some(kind)) {
@@ -148,16 +148,16 @@ fn what_no_node_says_ends_the_connection() {
     }
     let least = format!("*3\r\n$1\r\nv\r\n:7\r\n:{}\r\n", i64::MIN);
     assert!(heard(least.as_bytes(), Kind::Entry, least.len()).is_some());
-    assert!(Ear::new(false).hear(b"+OK\r\n", None).is_err(), "nobody has asked");
+    assert!(RespDecoder::new(false).hear(b"+OK\r\n", None).is_err(), "nobody has asked");
 }
 
 #[test]
 fn the_answer_to_the_password_is_nobodys() {
     for told in ["+OK\r\n", "-WRONGPASS invalid\r\n", "-ERR no password is set\r\n"] {
-        let mut ear = Ear::new(true);
+        let mut ear = RespDecoder::new(true);
         assert!(matches!(ear.hear(told.as_bytes(), None), Ok((used, None)) if used == told.len()));
         assert!(matches!(ear.hear(b"$1\r\nv\r\n", Some(Kind::Value)), Ok((7, Some(_)))));
     }
-    let refused = Ear::new(true).hear(b"-ERR max number of clients reached\r\n", None);
+    let refused = RespDecoder::new(true).hear(b"-ERR max number of clients reached\r\n", None);
     assert!(matches!(refused, Err(End::Parted)), "nothing else was looked at");
 }

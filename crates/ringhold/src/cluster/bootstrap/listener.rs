@@ -32,14 +32,14 @@ pub(crate) enum Heard {
 }
 
 /// The listener, with connections and a queue of events of its own.
-pub(crate) struct Foyer {
+pub(crate) struct BootstrapListener {
     poll: Poll,
     events: Events,
     connections: Connections,
     clock: Clock,
 }
 
-impl Foyer {
+impl BootstrapListener {
     /// At this listener, for who knows the secret.
     pub(crate) fn open(listener: &TcpListener, secret: &Secret) -> io::Result<Self> {
         let poll = Poll::new()?;
@@ -106,7 +106,7 @@ impl Doorkeeper {
         listener: &TcpListener,
         (secret, rank): (&Secret, u128),
     ) -> io::Result<Self> {
-        let mut foyer = Foyer::open(listener, secret)?;
+        let mut foyer = BootstrapListener::open(listener, secret)?;
         let said = Arc::<Said>::default();
         let told = Arc::clone(&said);
         let thread = std::thread::Builder::new().name("doorkeeper".to_owned());
@@ -155,7 +155,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         listener.set_nonblocking(true).expect("it is a socket");
         let address = listener.local_addr().expect("it listens");
-        let mut foyer = Foyer::open(&listener, &Secret::default()).expect("there are descriptors");
+        let mut foyer =
+            BootstrapListener::open(&listener, &Secret::default()).expect("there are descriptors");
         let (to_main, proved) = sync_channel(1);
         let (go, to_go) = sync_channel(1);
         let dialler = std::thread::Builder::new().spawn(move || {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use ringhold_node::membership::handshake::Secret;
 use ringhold_node::membership::peers::{Call, Dialler, FOLLOWS};
 
-use super::listener::{Foyer, Heard};
+use super::listener::{BootstrapListener, Heard};
 use crate::clock::Clock;
 
 /// How long a node that founds a cluster listens first: twice as long as a caller needs, and a node is still ready within
@@ -28,7 +28,7 @@ pub(crate) fn await_call(
     listener: &TcpListener,
     (name, secret): (&str, &Secret),
 ) -> io::Result<Option<Call>> {
-    let mut foyer = Foyer::open(listener, secret)?;
+    let mut foyer = BootstrapListener::open(listener, secret)?;
     let mut clock = Clock::start();
     let start = clock.now().instant;
     let (mut called, mut is_expected) = (None, false);

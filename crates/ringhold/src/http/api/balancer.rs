@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use hyper::http::request::Parts;
-use ringhold_cluster::balancer::planner::Scales;
+use ringhold_cluster::balancer::planner::LoadModel;
 use ringhold_cluster::balancer::report::LoadReport;
 use ringhold_cluster::balancer::{resting, waits_ms};
 use ringhold_cluster::codec::{Decode, Reader};
@@ -103,7 +103,7 @@ fn tuning_json(map: &Map) -> Value {
 
 /// What the balancer would see now.
 struct Seen {
-    scales: Scales,
+    scales: LoadModel,
     /// What it would decide, if it began now.
     decision: Decision,
     /// Whether there is reason to begin.
@@ -180,7 +180,7 @@ impl State {
         let plausible = reports.iter().filter(|(_, report)| report.is_plausible());
         let reports = plausible.map(|(member, report)| (*member, report)).collect();
         let now_ms = self.now().unix().as_millis();
-        let scales = Scales::new(map, &reports, &resting(&map.balancing, now_ms));
+        let scales = LoadModel::new(map, &reports, &resting(&map.balancing, now_ms));
         let scales = scales.map_err(|node| {
             let name = map.node(node).map_or("a node", |record| record.name.as_str());
             format!("{name} does not tell its load, or one that cannot be")

@@ -13,7 +13,7 @@ use ringhold_cluster::leader::explain::{natural, reason};
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::health::SlotCounts;
 use ringhold_cluster::map::node::{Addresses, NodeRecord};
-use ringhold_cluster::map::{Config, Map};
+use ringhold_cluster::map::{Map, SlotConfig};
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
 use ringhold_wire::http::decode::duration;
@@ -297,8 +297,8 @@ fn packed(map: &Map) -> Value {
     json!({ "owners": groups, "slots": STANDARD.encode(slots) })
 }
 
-fn has_same_owners(one: &Config, other: &Config) -> bool {
-    let filling = |config: &Config| -> Vec<Member> {
+fn has_same_owners(one: &SlotConfig, other: &SlotConfig) -> bool {
+    let filling = |config: &SlotConfig| -> Vec<Member> {
         config.filling.iter().map(|filling| filling.member).collect()
     };
     one.primary == other.primary

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_cluster::map::health::{NodeCounts, SlotCounts};
 use ringhold_node::shard::Removed;
-use ringhold_node::shard::access::{Access, Cells as _};
+use ringhold_node::shard::access::{Access, ShardLocks as _};
 use ringhold_node::state::NodeState;
 use ringhold_node::stats::Counter;
 use ringhold_types::time::Now;

@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use ringhold_node::auth::Passwords;
-use ringhold_node::buffer_budget::Held;
+use ringhold_node::buffer_budget::BufferBudget;
 use ringhold_node::client_registry::{ClientRecord, Clients};
-use ringhold_node::dispatch::{Sessions, Turn};
+use ringhold_node::dispatch::{RequestBatch, Sessions};
 use ringhold_node::load::Load;
 use ringhold_node::namespaces::Namespaces;
 use ringhold_node::session::Session;
-use ringhold_node::shard::ShardCell;
+use ringhold_node::shard::ShardState;
 use ringhold_node::state::{Disabled, Newest, NodeState, Process, Tunables, http_fields};
 use ringhold_node::stats::Stats;
 use ringhold_store::budget::Budget;
@@ -37,7 +37,7 @@ impl Sessions for One {
 /// A worker with one connection.
 struct Worker {
     world: Arc<World>,
-    turn: Turn,
+    turn: RequestBatch,
     one: One,
     idx: usize,
 }
@@ -47,7 +47,7 @@ impl World {
         let budget = Budget::new(&GEOMETRY);
         let seed = HashSeed::new(7);
         let workers = usize::try_from(THREADS).expect("a count");
-        let cell = |idx| ShardCell::new(idx, &GEOMETRY, seed, &budget);
+        let cell = |idx| ShardState::new(idx, &GEOMETRY, seed, &budget);
         let shards = Shards::new((0..GEOMETRY.shards).map(cell).collect());
         let node = NodeState {
             name: "test".to_owned(),
@@ -66,7 +66,7 @@ impl World {
             content_types: Arc::default(),
             tunables: Tunables::new(0, 1),
             clients: Clients::default(),
-            held: Held::default(),
+            held: BufferBudget::default(),
             stats: Stats::new(workers),
             load: Load::off(),
             operations: Default::default(),
@@ -81,7 +81,7 @@ impl Worker {
     fn new(world: &Arc<World>, idx: usize) -> Self {
         let record = ClientRecord::new(1, "a:1".into(), "b:2".into(), now(0).unix());
         let one = One(Session::resp(Arc::new(record), false));
-        Self { world: Arc::clone(world), turn: Turn::new(&world.node, idx), one, idx }
+        Self { world: Arc::clone(world), turn: RequestBatch::new(&world.node, idx), one, idx }
     }
 
     /// One turn in which these commands arrive, one a line; their answers.
@@ -149,6 +149,6 @@ fn what_holds_several_shards_is_seen_at_once_and_never_taken_back() {
         });
         together(vec![write, read, count]);
         let access = ringhold_node::shard::access::Access::each(&world.shards);
-        access.read_each(ShardCell::check_invariants);
+        access.read_each(ShardState::check_invariants);
     });
 }

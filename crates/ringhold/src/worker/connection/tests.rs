@@ -46,7 +46,7 @@ fn who_reads_a_long_answer_slowly_is_not_idle() {
 
 #[test]
 fn what_is_not_taken_is_accounted_for_until_it_is() {
-    let account = Held::new(5 << 20);
+    let account = BufferBudget::new(5 << 20);
     let (clients, (mut first, mut client)) = (Clients::default(), pair());
     let answer = long_answer();
     let all = 0..answer.bytes.len();

@@ -92,7 +92,7 @@ fn crowd(count: usize) -> (Connections, Vec<UnixStream>) {
 
 #[test]
 fn what_is_received_with_others_reaches_its_own_connection() {
-    let mut together = Together::open();
+    let mut together = UringBatch::open();
     if together.ring.is_none() {
         return;
     }

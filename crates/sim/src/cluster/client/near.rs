@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ringhold_cluster::codec::Decode as _;
 use ringhold_node::client_policy::{Freshness, Reading};
-use ringhold_node::shard::invalidation::{News, Position};
+use ringhold_node::shard::invalidation::{Invalidations, Position};
 use ringhold_types::time::{Duration, Instant};
 
 use crate::cluster::name_of;
@@ -149,7 +149,7 @@ impl Near {
             }
             Input::Received { conn, bytes } => {
                 let Some(node) = self.node(*conn) else { return false };
-                let news = News::from_bytes(bytes).expect("nodes speak one language");
+                let news = Invalidations::from_bytes(bytes).expect("nodes speak one language");
                 let asked = node.sent.take().expect("a node says something when it is asked");
                 if news.is_gap && node.since.is_some() {
                     out.cover("near.gap");

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::failover::neighbors;
 use ringhold_cluster::map::node::Announcement;
-use ringhold_cluster::map::{ClusterId, Config, Founding, Map, Settings};
+use ringhold_cluster::map::{ClusterId, Founding, Map, Settings, SlotConfig};
 use ringhold_cluster::meta::Durability;
 use ringhold_cluster::meta::membership::RaftId;
 use ringhold_cluster::replication::{Proposal, Proposals, Want};
@@ -20,14 +20,14 @@ use ringhold_types::id::{Generation, Member};
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant};
 
-use super::super::{Core, Dialled, Identity, Input, Output, Sender, To};
+use super::super::{Controller, Dialled, Identity, Input, Output, Sender, To};
 use super::name;
 
 const SLOTS: u16 = 16;
 const MS: u64 = 1_000_000;
 
 struct Host {
-    core: Core,
+    core: Controller,
     nonce: u128,
     raft_id: RaftId,
     is_alive: bool,
@@ -100,9 +100,9 @@ impl World {
                 let settings = Settings { replicas: 2, ..Settings::STANDARD };
                 let founding =
                     Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
-                Core::found(world.now, identity, founding, &mut out)
+                Controller::found(world.now, identity, founding, &mut out)
             } else {
-                Core::join(world.now, identity)
+                Controller::join(world.now, identity)
             };
             let raft_id = RaftId(raft_id);
             world.hosts.push(Host { core, nonce, raft_id, is_alive: true });
@@ -124,7 +124,7 @@ impl World {
             let voters = if self.hosts.len() < 3 { 1 } else { 3 };
             log.is_some_and(|log| log.membership().voters.len() == voters)
         });
-        let is_whole = |config: &Config| config.isr.len() == 2 && config.filling.is_empty();
+        let is_whole = |config: &SlotConfig| config.isr.len() == 2 && config.filling.is_empty();
         let map = self.map();
         is_led
             && map.members().count() == self.hosts.len()
@@ -191,9 +191,12 @@ impl World {
         let mut proposals = Proposals::new();
         for slot in view.map.slots().filter(|&slot| view.map.slot(slot).primary == Some(view.me)) {
             for filling in &view.map.slot(slot).filling {
-                let (who, stint) = (filling.member, filling.stint);
+                let (who, stint) = (filling.member, filling.transfer_id);
                 if self.host_of(who).is_some_and(|other| self.are_in_touch(host, other)) {
-                    proposals.entry(Proposal::Add { who, stint }).or_default().insert(slot);
+                    proposals
+                        .entry(Proposal::Add { who, transfer_id: stint })
+                        .or_default()
+                        .insert(slot);
                 }
             }
         }
@@ -300,7 +303,7 @@ impl World {
     fn revive(&mut self, host: usize, late: Vec<(usize, Event)>) {
         let raft_id = 100 + host as u64;
         let (now, nonce, nonce_seed) = (self.now, u128::from(raft_id), self.prng.next_u64());
-        let core = Core::join(now, identity(host, (nonce, raft_id), nonce_seed));
+        let core = Controller::join(now, identity(host, (nonce, raft_id), nonce_seed));
         self.hosts[host] = Host { core, nonce, raft_id: RaftId(raft_id), is_alive: true };
         self.after(0, host, Event::Tick);
         for (to, event) in late {

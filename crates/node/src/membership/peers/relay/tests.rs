@@ -11,7 +11,7 @@ use ringhold_types::id::{Incarnation, MapIdx, NamespaceId};
 use ringhold_types::slot::SLOTS;
 
 use super::*;
-use crate::forward_frame::{Ask, Frame, Language, Outcome, ticket};
+use crate::forward_frame::{ForwardedRequest, Frame, Language, Outcome, ticket};
 use crate::membership::controller::To;
 
 const TICK: Duration = Duration::from_millis(10);
@@ -152,13 +152,16 @@ impl Net {
         self.wire = stuck;
     }
 
-    /// Lets time pass, in which everybody that does not stand still says something to everybody else every [`PERIOD`].
+    /// Lets time pass, in which everybody that does not stand still says something to everybody else every [`HEARTBEAT_PERIOD`].
     fn pass(&mut self, time: Duration) {
         let end = self.now.after(time);
         while self.now < end {
             self.now = self.now.after(TICK);
-            let is_beat =
-                self.now.since(Instant(1 << 40)).as_millis().is_multiple_of(PERIOD.as_millis());
+            let is_beat = self
+                .now
+                .since(Instant(1 << 40))
+                .as_millis()
+                .is_multiple_of(HEARTBEAT_PERIOD.as_millis());
             for idx in (0..3).filter(|idx| self.still != Some(*idx)).collect::<Vec<_>>() {
                 let mut out = Vec::new();
                 let me = self.members[idx];
@@ -201,7 +204,7 @@ fn two_members_whose_link_is_cut_talk_through_the_third() {
     let mut net = Net::new();
     net.pass(Duration::from_millis(200));
     net.cut = Some([0, 1]);
-    net.pass(SILENT + SETTLED + 3 * PERIOD);
+    net.pass(SILENT + SETTLED + 3 * HEARTBEAT_PERIOD);
     assert!(net.is_around(0, 1) && net.is_around(1, 0) && !net.is_around(0, 2));
     assert_eq!((net.lost[0], net.lost[1], net.lost[2]), (1, 1, 0), "what was on the cut link");
     for number in 0..3 {
@@ -229,12 +232,12 @@ fn requests_are_taken_once_and_in_their_order_when_the_link_is_mended() {
     assert!(net.is_around(0, 1));
     // Nobody passes on what is sent now: it is sent again.
     net.still = Some(2);
-    go_on(&mut net, 2 * PERIOD);
+    go_on(&mut net, 2 * HEARTBEAT_PERIOD);
     let sent = net.wire.len();
     net.wire.retain(|(_, to, event)| *to != 2 || !matches!(event, Event::Frame(..)));
     assert!(net.wire.len() < sent);
     net.still = None;
-    go_on(&mut net, PERIOD);
+    go_on(&mut net, HEARTBEAT_PERIOD);
     net.cut = None;
     go_on(&mut net, 2 * DETECT);
     assert!(!net.is_around(0, 1) && !net.is_around(1, 0), "the link is good");
@@ -269,7 +272,7 @@ fn an_answer_waits_until_whoever_asked_is_reached_again() {
     net.peers[0].closed(net.now, connection, &net.map, &mut out);
     net.carry_out(0, out);
     (net.cut, net.wire) = (None, VecDeque::new());
-    net.pass(4 * PERIOD);
+    net.pass(4 * HEARTBEAT_PERIOD);
     assert_eq!(net.numbers(1), [5]);
 }
 
@@ -283,7 +286,7 @@ fn who_dials_anew_lost_what_was_on_its_connection_before() {
     let dialled = |(end, _): (&(usize, u64), &(usize, u64))| (end.0 == 0).then_some(end.1);
     let connection = net.ends.iter().find_map(dialled).expect("it has dialled");
     let mut out = Vec::new();
-    net.now = net.now.after(PERIOD);
+    net.now = net.now.after(HEARTBEAT_PERIOD);
     net.peers[0].closed(net.now, connection, &net.map, &mut out);
     net.carry_out(0, out);
     net.deliver();
@@ -297,8 +300,9 @@ fn requests_that_had_not_left_when_a_link_was_cut_are_given_back() {
     let (ticket, language) = (ticket(0, 1, 7), Language::Resp2);
     let bytes = b"PING\r\n";
     let (map, namespace, wants_loan) = (MapIdx(0), NamespaceId(0), false);
-    let ask = Ask { ticket, map, namespace, language, wants_loan, bytes };
-    let (frame, to, mut out) = (Frame::Ask(ask).to_bytes(), net.members[1], Vec::new());
+    let ask = ForwardedRequest { ticket, map, namespace, language, wants_loan, bytes };
+    let (frame, to, mut out) =
+        (Frame::ForwardedRequest(ask).to_bytes(), net.members[1], Vec::new());
     net.peers[0].send_request(net.now, (to, frame.clone()), &net.map, &mut out);
     net.carry_out(0, out);
     net.pass(2 * DETECT);
