@@ -9,19 +9,19 @@ use ringhold_types::id::Member;
 
 use crate::codec::encoded_struct;
 
-/// With whom a member is out of contact, of those it exchanges heartbeats with.
+/// The heartbeat peers with which a member has lost direct contact.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Suspicions {
-    /// Whom it suspects: it does not hear them at all.
+    /// Peers that the member cannot reach at all and suspects to be dead.
     pub suspects: Vec<Member>,
-    /// Whom it talks to through a third member, around a cut link.
+    /// Peers that the member reaches only by relaying through a third member.
     pub around: Vec<Member>,
 }
 
 encoded_struct!(Suspicions { suspects, around });
 
 impl Suspicions {
-    /// Whether the link to `member` is lost, with a way around it or without.
+    /// Returns whether the direct link to `member` is down, with or without a relay.
     #[must_use]
     pub fn contains(&self, member: Member) -> bool {
         self.suspects.contains(&member) || self.around.contains(&member)

@@ -1,24 +1,25 @@
-//! The copies of the slots of one shard: who orders their operations, who follows, who is being filled.
+//! Primary-backup replication of one shard's slots (docs/design/replication.md, sections 5 to 9).
 //!
-//! [`Replicas`] is the replication state of every slot of a shard. It is given views of the map, messages of other
-//! members and the time; it is asked whether an operation may be executed ([`Replicas::may_write`],
-//! [`Replicas::may_read`]), told what was executed ([`Replicas::append`]), and says when the answer may leave
-//! ([`Event::Release`]). The data itself is the [`SlotStore`]'s.
+//! [`Replicas`] holds the replication state of every slot of a shard. Its inputs are views of the
+//! map, messages from other members and the time. The caller checks whether a request may run
+//! ([`Replicas::may_write`], [`Replicas::may_read`]), records the operation that it executed
+//! ([`Replicas::append`]), and holds the reply until it gets an [`Event::Release`]. The data itself
+//! is in the [`SlotStore`].
 //!
 //! ```text
-//!             a transfer begins            it ends
-//!    Idle ───────────────────▶ Filling ─────────────▶ Backup ◀──────────────────┐
-//!     ▲                           │ a hole, a newer map  │ the map names it       │ the map names another
-//!     └───────────────────────────┴──────────────────────┤ primary                │
-//!       a map without it                                 ▼                        │
-//!                               Primary: Fence ─▶ Sync ─▶ Serving ─▶ Quiesce ─────┘
+//!           transfer starts            transfer ends
+//!    Idle ───────────────────▶ Filling ─────────────▶ Backup ◀───────────────────┐
+//!     ▲                           │ gap, or newer map    │ map names it          │ map names
+//!     └───────────────────────────┴──────────────────────┤ primary               │ another
+//!       map drops the replica                            ▼                       │ primary
+//!                              Primary: Fence ─▶ Sync ─▶ Serving ─▶ Quiesce ─────┘
 //! ```
 //!
-//! The log rule that all rests on: the logs of a slot's in-sync members are prefixes of one another, and the shortest
-//! has everything that was ever acknowledged. (docs/design/replication.md, sections 5 to 9)
+//! Correctness rests on the log rule: the logs of a slot's in-sync members are prefixes of one
+//! another, and the shortest contains every acknowledged write.
 //!
-//! Invariants: `promised`, `commit` and the map's index never decrease; the kept operations begin at or before `commit`;
-//! only a primary has followers, transfers and waiting replies.
+//! Invariants: `promised`, `commit` and the map index never decrease; the retained log starts at or
+//! before `commit`; only a primary has followers, transfers and waiting replies.
 
 mod admission;
 mod backup;
@@ -60,42 +61,46 @@ pub use replica::{Phase, Role};
 use scheduler::{Next, Scheduler, Set};
 use slow_backups::Paces;
 
-/// Unanswered operations are sent again after this.
+/// Timeout after which unacknowledged operations are sent again.
 pub const RESEND_AFTER: Duration = Duration::from_millis(60);
-/// A member that had no room for a slot's data, or does not follow once it has them, is given them anew after this.
+/// Delay before a transfer restarts because its target ran out of memory or did not acknowledge the
+/// end of the transfer.
 pub const TRANSFER_STALL: Duration = Duration::from_millis(1500);
-/// A backup that has had no room for the next operation for so long gives up.
+/// A backup gives up a slot after it has lacked memory for the next operation for this long.
 pub const FULL_MAX: Duration = Duration::from_millis(500);
-/// The most operations of a slot that wait for their commit; with more, writes wait.
+/// Maximum number of operations in a slot's log. Writes wait while the log is full.
 pub const TAIL_COUNT_MAX: usize = 4096;
-/// The most bytes of a slot's operations that wait for their commit; a single larger one passes alone.
+/// Maximum size of a slot's log in bytes. A single larger operation is admitted when the log is
+/// empty.
 pub const TAIL_LEN_MAX: usize = 4 << 20;
 
-/// The oldest operation that may be lost where replies do not wait for commits, by its age.
+/// Maximum age of an unacknowledged write in relaxed mode. Beyond it, replies wait for the commit.
 pub const LAG_MAX: Duration = Duration::from_millis(10);
-/// The most bytes of a slot's operations that may be lost there.
+/// Maximum bytes of unacknowledged writes per slot in relaxed mode. Beyond it, replies wait for the
+/// commit.
 pub const LAG_LEN_MAX: usize = 1 << 20;
 
-/// The members whose acknowledgement a primary needs, and whose lease.
+/// The members whose acknowledgments and read leases a primary needs.
 pub(crate) type Required = ArrayVec<Member, { ISR_MAX + FILLING_MAX }>;
 
-/// Where the data of the slots is.
+/// The storage that holds the slots' data.
 pub trait SlotStore {
-    /// Does what the operation does, whole or not at all.
+    /// Applies an operation's effect atomically.
     ///
     /// # Errors
     ///
-    /// [`Refused`]: why it was not done.
+    /// [`Refused`] if memory is insufficient or the effect is malformed. Nothing was applied.
     fn apply(&mut self, slot: Slot, effect: &[u8]) -> Result<(), Refused>;
 
-    /// Forgets everything of a slot.
+    /// Removes all data of a slot.
     fn clear(&mut self, slot: Slot);
 
-    /// Says what a slot's data is now kept for.
+    /// Sets the role in which the store holds a slot's data.
     fn set_kept(&mut self, slot: Slot, kept: Kept);
 
-    /// Hands out the entries of a slot from `cursor` on, a bounded number of them, as effects that make them; where to
-    /// go on, or `None` when that was the last. An entry that is there from the first call to the last is handed out.
+    /// Emits a bounded number of a slot's entries, starting at `cursor`, as effects that recreate
+    /// them. Returns the next cursor, or `None` at the end. Every entry that exists for the whole
+    /// scan is emitted.
     fn scan(
         &mut self,
         slot: Slot,
@@ -103,204 +108,202 @@ pub trait SlotStore {
         emit: &mut dyn FnMut(EffectBytes),
     ) -> Option<u64>;
 
-    /// The slot's clocks.
+    /// Returns the slot's clock and highest version.
     fn stamp(&self, slot: Slot) -> Stamp;
 
-    /// The slot's clocks must not be behind these from now on.
+    /// Advances the slot's clock and highest version to at least `stamp`.
     fn observe(&mut self, slot: Slot, stamp: Stamp);
 }
 
-/// What a slot's data is kept for.
+/// The role in which a store holds a slot's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kept {
-    /// To serve it; what expires or must make room is removed by this node.
+    /// This node serves the slot, and expires and evicts its entries.
     Primary,
-    /// To follow; only the primary's operations change it.
+    /// Only the primary's operations change the slot.
     Backup,
-    /// Nothing.
+    /// This node holds no replica of the slot.
     Nothing,
 }
 
-/// Why a store did not apply an operation.
+/// The reason why a store did not apply an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refused {
-    /// There is no room for it.
+    /// There is not enough memory.
     NoRoom,
-    /// Its bytes are no operation.
+    /// The bytes are not a valid effect.
     Malformed,
 }
 
-/// An operation that was executed and applied to the store.
+/// An operation that the primary has executed and applied to its store.
 #[derive(Clone, Debug)]
 pub struct Executed {
-    /// What it did.
+    /// The changes that the operation made.
     pub effect: EffectBytes,
-    /// A hash of the key that it touched; 0: it touched more than one.
+    /// The hash of the key that the operation touched, or 0 if it touched several.
     pub touched: u64,
-    /// The slot's clocks after it.
+    /// The slot's clock and highest version after the operation.
     pub stamp: Stamp,
 }
 
-/// What a caller gives a reply that waits.
+/// A caller-chosen id for a reply that waits for a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
-/// How a reply that waited leaves.
+/// The outcome of a reply that waited for a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Release {
-    /// As it is.
+    /// The operation is committed, so the reply can be sent unchanged.
     Done,
-    /// It was of a write, which may have happened or not.
+    /// The request was a write that may or may not have taken effect.
     InDoubt,
-    /// It was of a request that changed nothing, which may be sent elsewhere.
+    /// The request changed nothing and may be retried on another node.
     NotExecuted,
 }
 
-/// What happened to a slot.
+/// A notification from replication to the code that executes requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
-    /// A reply that waited may leave.
+    /// A waiting reply can be sent.
     Release {
-        /// Which one.
         ticket: Ticket,
-        /// How.
         release: Release,
     },
-    /// Requests that were held may be tried again.
+    /// Held requests can be retried.
     Ready {
-        /// Where.
         slot: Slot,
     },
-    /// This member is no longer the primary: requests that are held go elsewhere.
+    /// This member is no longer the primary, so held requests must be rerouted.
     Deposed {
-        /// Where.
         slot: Slot,
     },
-    /// A check failed that never should; this copy is void.
+    /// An invariant check failed, and this replica is now invalid.
     Void {
-        /// Where.
         slot: Slot,
-        /// Which check: A1 to A7 of section 16.
+        /// The failed check, A1 to A7 in section 16 of docs/design/replication.md.
         check: &'static str,
     },
 }
 
-/// What a shard wants done.
+/// The outputs of a call to [`Replicas`].
 #[derive(Debug, Default)]
 pub struct Outbox {
-    /// To be sent, in this order for each member and slot.
+    /// Messages to send. The order must be preserved for each member and slot.
     pub messages: Vec<(Member, Message)>,
-    /// To be acted on by whoever holds the requests.
+    /// Events for the code that holds requests and replies.
     pub events: Vec<Event>,
 }
 
-/// What becomes of members that have been filled. Their acknowledgements are needed from then on in either case.
+/// When to propose adding synced transfer targets to the in-sync set. In both cases the primary
+/// requires their acknowledgments from now on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Additions {
-    /// They are proposed as in-sync now.
+    /// Propose them now.
     Proposed,
-    /// They wait for a later call, so that fewer changes of the map have more of them.
+    /// Defer them to a later call, so that one map change covers more slots.
     Gathered,
 }
 
-/// What a shard asks of the metadata, each for some slots; said again with each tick until its effect is seen.
+/// A map change that a shard requests for some of its slots. The shard repeats it on every tick
+/// until the change appears in the map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Proposal {
-    /// The member was filled in this stint, and is in sync.
+    /// Add a member to the in-sync set after its transfer has finished.
     Add {
-        /// The member.
+        /// The transfer target.
         who: Member,
-        /// The stint.
+        /// The transfer that synced the member.
         transfer_id: MapIdx,
     },
-    /// The primary has stopped serving for this successor.
+    /// Hand the slot over. The primary has already stopped serving it.
     HandOver {
-        /// The successor.
+        /// The new primary.
         to: Member,
     },
-    /// The backup gave up or moves away.
+    /// Remove a backup that gave up the slot or from which the slot is migrating.
     Remove {
-        /// The backup.
+        /// The backup to remove.
         victim: Member,
     },
-    /// This member's copy is void.
+    /// Leave the in-sync set, because this member's replica is invalid.
     Resign,
 }
 
-/// Proposals and the slots each is for.
+/// The slots to which each proposal applies.
 pub type Proposals = BTreeMap<Proposal, SlotSet>;
 
-/// What the metadata leader wants of a slot's primary while slots move.
+/// A migration step that the metadata leader requests from a slot's primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Want {
-    /// That it hands over.
+    /// Hand the slot over to another in-sync member.
     HandOver {
-        /// To whom.
+        /// The new primary.
         to: Member,
     },
-    /// That it goes on without a backup.
+    /// Remove a backup from the in-sync set.
     Remove {
-        /// Which one.
+        /// The backup to remove.
         victim: Member,
     },
 }
 
 crate::codec::encoded_enum!(Want, "wish" { 0 => HandOver { to }, 1 => Remove { victim } });
 
-/// Why a request is not executed now.
+/// The reason why a request cannot be executed now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Admission {
-    /// Another member is the slot's primary, as far as is known here; `None`: nobody is.
+    /// This member is not the slot's primary. Holds the primary according to the local map, if
+    /// there is another one.
     Elsewhere(Option<Member>),
-    /// Soon: the primary is not ready yet, or waits for a lease.
+    /// The request must wait: the primary is not ready yet or is waiting for a lease.
     Held,
-    /// The slot has fewer in-sync copies than writes need.
+    /// The slot has fewer in-sync replicas than `min_insync`.
     TooFewCopies,
 }
 
-/// The replication state of the slots of one shard.
+/// The replication state of one shard's slots.
 #[derive(Debug)]
 pub struct Replicas {
     view: Arc<View>,
     shard: usize,
     shards_log2: u32,
-    /// Index: slot / shards. Those after the last have never been anything here.
+    /// Indexed by slot number / shard count. Grows on demand; slots beyond the end are idle.
     slots: Vec<Replica>,
-    /// What they are.
+    /// The state of every slot beyond the end of `slots`.
     idle: Replica,
-    /// For slots that are written to.
+    /// Pooled allocations for slots with writes in flight.
     spares: Spares,
-    /// The last session opened from here.
+    /// The last session id that this shard assigned.
     sid: u64,
-    /// Slots with something to do.
+    /// Slots with pending work.
     agenda: Scheduler,
-    /// Slots with operations that were not sent yet, each once.
+    /// Indices of the slots with unsent operations, without duplicates.
     unsent: Vec<usize>,
-    /// Slots whose data is being given to others.
+    /// Slots with an outgoing state transfer.
     moving: Set,
-    /// Which of them is next.
+    /// Round-robin cursor into `moving`.
     moving_next: usize,
-    /// How late the others are.
+    /// Acknowledgment latency of each backup.
     paces: Paces,
     loans: HotKeyLeases,
-    /// Bytes of the operations that are kept.
+    /// Total size of the slot logs.
     tails: Tails,
-    /// With so many bytes of them in the slots that this member is primary of, writes wait.
+    /// Writes wait while the logs of this shard's primary slots hold at least this many bytes.
     tails_len_max: usize,
 }
 
-/// Bytes of operations that wait for their commit.
+/// Size of slot logs in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Tails {
-    /// Of all slots.
+    /// Total for all slots.
     all: usize,
-    /// Of those that this member is primary of.
+    /// Total for the slots of which this member is the primary.
     own: usize,
 }
 
 impl Replicas {
-    /// The slots of shard `shard` of `shards` (a power of two): all idle, whatever the view says, until
-    /// [`Replicas::set_view`] brings a newer one.
+    /// Creates the state of shard `shard` out of `shards`, a power of two. All slots are idle,
+    /// regardless of `view`, until [`Replicas::set_view`] supplies a newer view.
     #[must_use]
     pub fn new(view: Arc<View>, shard: usize, shards: usize) -> Self {
         let slots = usize::from(SLOTS) / shards;
@@ -323,12 +326,12 @@ impl Replicas {
         }
     }
 
-    /// The slots of shard `shard` of `shards` (a power of two) of a member that has served all of them alone until now: it
-    /// goes on as their primary, with the data that is there.
+    /// Creates the state of shard `shard` out of `shards`, a power of two, for a member that has
+    /// run standalone until now. The member stays the primary of every slot and keeps its data.
     ///
     /// # Panics
     ///
-    /// Unless `view` names the member the only one in sync and the primary of each of them.
+    /// Panics unless `view` shows the member as the primary and only in-sync member of each slot.
     #[must_use]
     pub fn alone(view: Arc<View>, shard: usize, shards: usize) -> Self {
         let mut replicas = Self::new(view, shard, shards);
@@ -345,12 +348,13 @@ impl Replicas {
         replicas
     }
 
-    /// Has writes wait while the operations that wait for their commit have so many bytes; a single longer one passes alone.
+    /// Makes writes wait while the logs of the primary slots hold `len_max` bytes or more. A single
+    /// larger operation is still admitted.
     pub fn bound_tails(&mut self, len_max: usize) {
         self.tails_len_max = len_max;
     }
 
-    /// Bytes of the operations that are kept.
+    /// Returns the total size of the slot logs in bytes.
     #[must_use]
     pub fn tails_len(&self) -> usize {
         self.tails.all
@@ -363,7 +367,7 @@ impl Replicas {
         Tails { all, own: if replica.primary.is_some() { all } else { 0 } }
     }
 
-    /// Counts what has become of the operations of `slot`, which had `before`.
+    /// Updates the log size totals after a change to `slot`, whose log had the size `before`.
     #[inline]
     fn count_tail(&mut self, slot: Slot, before: Tails, out: &mut Outbox) {
         let after = self.tail_of(slot);
@@ -375,37 +379,39 @@ impl Replicas {
         }
     }
 
-    /// What it acts on.
+    /// Returns the view that this shard has applied.
     #[must_use]
     pub fn view(&self) -> &Arc<View> {
         &self.view
     }
 
-    /// What this member is to `slot`, a slot of this shard.
+    /// Returns this member's role for `slot`, which must belong to this shard.
     #[must_use]
     pub fn role(&self, slot: Slot) -> Role {
         self.replica(slot).role
     }
 
-    /// The last operation of `slot` here.
+    /// Returns the sequence number of this replica's last operation on `slot`.
     #[must_use]
     pub fn last(&self, slot: Slot) -> Seq {
         self.replica(slot).tail.last().seq
     }
 
-    /// The operation `seq` of `slot` with its epoch; `None`: it is no longer kept, or has not come.
+    /// Returns the position of operation `seq` of `slot`, or `None` if it has been trimmed or has
+    /// not arrived.
     #[must_use]
     pub fn position(&self, slot: Slot, seq: Seq) -> Option<Position> {
         self.replica(slot).tail.at(seq)
     }
 
-    /// Every in-sync member of `slot` has everything up to here, as far as is known.
+    /// Returns the last operation of `slot` that every in-sync member is known to have.
     #[must_use]
     pub fn commit(&self, slot: Slot) -> Seq {
         self.replica(slot).commit
     }
 
-    /// Of how many slots this member is the primary, and of how many it has a copy beside; O(slots of the shard).
+    /// Returns the number of primary slots and the number of backup or syncing slots. Takes time
+    /// linear in the shard's slots.
     #[must_use]
     pub fn parts(&self) -> (u64, u64) {
         self.slots.iter().fold((0, 0), |(own, copies), replica| match replica.role {
@@ -415,13 +421,13 @@ impl Replicas {
         })
     }
 
-    /// Whether `slot` is one of this shard.
+    /// Returns whether `slot` belongs to this shard.
     #[must_use]
     pub fn has(&self, slot: Slot) -> bool {
         slot.index() & ((1 << self.shards_log2) - 1) == self.shard
     }
 
-    /// Where `slot` is among those of this shard.
+    /// Returns the index of `slot` within this shard.
     #[inline]
     fn index(&self, slot: Slot) -> usize {
         slot.index() >> self.shards_log2
@@ -437,7 +443,7 @@ impl Replicas {
         self.replica_with_spares(slot).0
     }
 
-    /// The same, and what slots that are written to are given.
+    /// Like `replica_mut`, but also borrows the allocation pool.
     #[inline]
     fn replica_with_spares(&mut self, slot: Slot) -> (&mut Replica, &mut Spares) {
         let idx = self.index(slot);
@@ -452,25 +458,27 @@ impl Replicas {
         self.slots.resize_with(count, Replica::default);
     }
 
-    /// The slot of this index in `slots`.
+    /// Returns the slot at index `idx` of `slots`.
     fn slot_at(&self, idx: usize) -> Slot {
         let number = u16::try_from(idx << self.shards_log2 | self.shard).ok();
         number.and_then(Slot::new).expect("the index is one of a slot")
     }
 
-    /// Has the processor fetch what it needs of `slot` for a read.
+    /// Prefetches the state that a read of `slot` needs.
     #[inline]
     pub fn fetch(&self, slot: Slot) {
         prefetch(self.replica(slot));
     }
 
-    /// The same for a write, or for a message. What [`Replicas::fetch_more`] reads comes with it.
+    /// Prefetches the state that a write or a message for `slot` needs, including the pointers that
+    /// [`Replicas::fetch_more`] follows.
     #[inline]
     pub fn fetch_to_write(&self, slot: Slot) {
         prefetch_lines::<2>(self.replica(slot));
     }
 
-    /// The rest, when that has come.
+    /// Prefetches the slot's heap-allocated state. Call this once the first prefetch has had time
+    /// to complete.
     #[inline]
     pub fn fetch_more(&self, slot: Slot) {
         let replica = self.replica(slot);
@@ -483,13 +491,13 @@ impl Replicas {
         }
     }
 
-    /// A buffer for the next operation.
+    /// Returns an empty buffer for the next operation's effect.
     #[inline]
     pub fn buffer(&mut self) -> EffectBuffer {
         self.spares.buffers.take()
     }
 
-    /// Something has happened to `slot`: the next tick looks at it.
+    /// Schedules `slot` for the next tick.
     fn wake(&mut self, slot: Slot) {
         self.agenda.wake(self.index(slot));
     }
@@ -498,7 +506,7 @@ impl Replicas {
         Arc::clone(&self.view.map)
     }
 
-    /// Acts on a newer view. Once it returns, the slots of this shard act on nothing older.
+    /// Applies a newer view. After this returns, no slot of this shard acts on an older one.
     pub fn set_view(
         &mut self,
         now: Instant,
@@ -521,7 +529,7 @@ impl Replicas {
         }
     }
 
-    /// Takes a message of another member.
+    /// Handles a replication message from another member.
     pub fn receive(
         &mut self,
         now: Instant,
@@ -530,7 +538,7 @@ impl Replicas {
         out: &mut Outbox,
     ) {
         let slot = message.slot;
-        // Only new data makes a void copy a good one.
+        // An invalid replica can recover only through a new state transfer.
         let is_new = matches!(message.body, Body::TransferStart { .. });
         if !self.has(slot) || self.replica(slot).is_void && !is_new {
             return;
@@ -567,13 +575,14 @@ impl Replicas {
                 self.on_transfer_done(at, (sid, number), (base, tail, stamp), store, out);
             }
             &Body::GaveUp { sid } => self.on_gave_up(now, at, sid),
-            // What is evicted for others is an operation as any other, made by who executes.
+            // The caller handles this message, because evictions are executed like any other write.
             Body::Room { .. } => {}
         }
         self.count_tail(slot, tail, out);
     }
 
-    /// Does what time brings: the end of fences, what must be sent again, transfers that begin. To be called every 10 ms.
+    /// Runs timed work: ends fences, retransmits operations and starts transfers. Call this every
+    /// 10 ms.
     pub fn tick(&mut self, now: Instant, store: &mut impl SlotStore, out: &mut Outbox) {
         self.paces.judge(now);
         self.loans.tick(now);
@@ -592,7 +601,8 @@ impl Replicas {
                 } else {
                     let next = match self.has_work(slot) {
                         false => Next::Nothing,
-                        // All else goes on when something comes: an answer, a map, the end of a fence.
+                        // Only waiting replies need every tick. Other work advances on a reply, a
+                        // new map or the end of a fence.
                         true if replica.tail.has_waiting() => Next::Tick,
                         true => Next::Turn,
                     };
@@ -605,8 +615,9 @@ impl Replicas {
         }
     }
 
-    /// The members whose acknowledgement (and read lease) the primary of `slot` needs: the in-sync set of the newest
-    /// map, and every addition it has proposed under this configuration.
+    /// Returns the members whose acknowledgments and read leases the primary of `slot` needs: the
+    /// other in-sync members in the newest map, plus every addition that it has proposed under this
+    /// configuration.
     pub(crate) fn requires(&self, slot: Slot) -> impl Iterator<Item = Member> {
         let needs = self.replica(slot).needs;
         let one = if let Needs::One(member) = needs { Some(member) } else { None };
@@ -614,7 +625,8 @@ impl Replicas {
         one.into_iter().chain(by_map.into_iter().flatten())
     }
 
-    /// What [`Replicas::requires`] gives, as a list for who changes the slot meanwhile.
+    /// Collects [`Replicas::requires`] into a list, for callers that modify the slot while they
+    /// iterate.
     #[must_use]
     pub(crate) fn required(&self, slot: Slot) -> Required {
         let mut required = Required::new();
@@ -634,7 +646,8 @@ impl Replicas {
         in_sync.chain(pending.copied().filter(is_added))
     }
 
-    /// Notes what the primary of `slot` needs, after a change of the map or of what it has proposed.
+    /// Updates the cached required set of `slot` after a change to the map or to the proposed
+    /// additions.
     fn note_needs(&mut self, slot: Slot) {
         let mut required = self.requires_by_map(slot);
         let needs = match (required.next(), required.next()) {
@@ -651,7 +664,7 @@ impl Replicas {
         }
     }
 
-    /// The last operation of `slot`, if it was not sent to anybody yet.
+    /// Returns the last operation of `slot` if it has not been sent to any backup yet.
     #[must_use]
     pub fn last_unsent(&self, slot: Slot) -> Option<Seq> {
         self.replica(slot).is_unsent.then(|| self.last(slot))
@@ -661,19 +674,19 @@ impl Replicas {
         self.view.has_meta_lease(now) || without(Rule::MetaLease)
     }
 
-    /// Raises the epoch below which nothing is accepted any more.
+    /// Raises the promised epoch of `slot`. Messages from lower epochs are rejected.
     fn promise(&mut self, slot: Slot, epoch: Epoch) {
         let replica = self.replica_mut(slot);
         replica.promised = replica.promised.max(epoch);
     }
 
-    /// The next session.
+    /// Allocates a session id.
     fn next_sid(&mut self) -> u64 {
         self.sid += 1;
         self.sid
     }
 
-    /// Makes this copy void: a check failed that never should.
+    /// Marks the replica invalid and discards its data after the invariant `check` failed.
     fn void(
         &mut self,
         slot: Slot,
@@ -692,11 +705,11 @@ impl Replicas {
         out.events.push(Event::Void { slot, check });
     }
 
-    /// Checks what must always hold.
+    /// Checks the invariants of every slot of this shard.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// Panics if an invariant is violated.
     pub fn check_invariants(&self) {
         let mut tails = Tails::default();
         for slot in Slot::all().filter(|&slot| self.has(slot)) {

@@ -1,20 +1,26 @@
-//! The metadata leader's judgement on accusations: one sick node, the leader's own included, must not shrink slots to
-//! itself and then die with them (section 8.2).
+//! Arbitration of failure reports on the metadata leader (docs/design/replication.md, section 8.2).
 //!
-//! Every member tells the leader with each metadata heartbeat whom it suspects, and whom it talks to around a cut link.
-//! An accusation (a removal or a taking over because of a suspicion) is granted at once when the leader does not hear the
-//! accused either; else it is held for [`HOLD`], and then those who are out of contact with the accused are counted against
-//! those who are with the accuser. A way around a cut link excuses nobody: most may have one to a sick node, through the
-//! leader, and the one that has none would stand alone against it.
+//! Arbitration keeps one sick node, even the leader, from shrinking slots to itself and then dying
+//! with the only replica.
+//!
+//! Every metadata heartbeat lists the peers that its sender suspects or reaches only through a
+//! relay. A failure report is a `RemoveReplica` or `TakeOver` command proposed on suspicion. The
+//! leader normally accepts it at once if it does not hear the suspect either. Otherwise it holds
+//! the report for [`HOLD`] and then compares how many members have lost contact with the suspect
+//! and how many with the reporter.
+//!
+//! A relayed link counts as lost. Most members may still reach a sick node through the leader, and
+//! the one member without a relay would otherwise be the only one to count against it.
 //!
 //! ```text
-//!                 not heard, or dead, or the dial is refused
-//!   accusation ──────────────────────────────────────────────▶ granted
-//!        │ heard                                                  ▲
-//!        ▼          the accuser still says so, and more have lost the accused
-//!      held ── HOLD ──▶ due ──────────────────────────────────────┤
-//!                        │ a tie: HOLD once more, then the first of the two
-//!                        └──▶ dropped: fewer do, or the accuser says so no longer, or is silent for 5 periods
+//!           suspect is not heard, is dead, or refuses connections
+//!   report ────────────────────────────────────────────────────▶ granted
+//!      │ suspect is heard                                           ▲
+//!      ▼           still suspected, and more have lost the suspect  │
+//!    held ── HOLD ──▶ due ──────────────────────────────────────────┤
+//!                      │ tie: HOLD again, then the earlier report wins
+//!                      └──▶ dropped: fewer have lost the suspect, the suspicion
+//!                           ended, or the reporter is not heard for 5 periods
 //! ```
 
 use std::collections::BTreeMap;
@@ -29,12 +35,12 @@ use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::HEARTBEAT_PERIOD;
 
-/// How long an accusation of a member that is heard is held.
+/// How long the leader holds a failure report before it decides.
 pub const HOLD: Duration = Duration::from_millis(250);
-/// A member is heard while its last metadata heartbeat is not older than this.
+/// The leader considers a member responsive for this long after its last metadata heartbeat.
 pub const FRESH: Duration = HEARTBEAT_PERIOD.saturating_mul(5);
 
-/// What the leader knows of its cluster's members, and the accusations that it holds.
+/// The leader's record of member heartbeats and of the failure reports awaiting a decision.
 #[derive(Debug)]
 pub struct Arbiter {
     /// The leader's own member.
@@ -44,7 +50,7 @@ pub struct Arbiter {
     holds: BTreeMap<(Member, Member), Hold>,
 }
 
-/// What a member said in its last metadata heartbeat.
+/// The arrival time and contents of a member's latest metadata heartbeat.
 #[derive(Clone, Debug)]
 struct Told {
     at: Instant,
@@ -54,12 +60,13 @@ struct Told {
 #[derive(Clone, Debug)]
 struct Hold {
     began: Instant,
-    /// The count is made on the first heartbeat of the accuser after this.
+    /// The report is decided on the reporter's first heartbeat after this time.
     until: Instant,
     is_tie: bool,
-    /// The leader does not hear the accused: a second member that suspects it is enough.
+    /// Whether the leader could not hear the suspect when the report arrived. If so, the hold ends
+    /// as soon as a second member suspects it.
     is_unheard: bool,
-    /// One for each kind of accusation; a later one replaces the earlier.
+    /// At most one command of each kind is held; a newer one replaces the older.
     removal: Option<Command>,
     taking_over: Option<Command>,
 }
@@ -74,47 +81,48 @@ impl Hold {
     }
 }
 
-/// What follows from an accusation.
+/// The arbiter's immediate decision on a failure report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ruling {
-    /// The command is to be proposed.
+    /// The leader should propose the command.
     Grant(Box<Command>),
-    /// It is held until [`Arbiter::refused`] is told, or the members are counted.
+    /// The report is held until it is decided or [`Arbiter::refused`] is called.
     Hold,
 }
 
 impl Arbiter {
-    /// Of a leader whose own member is `own`, elected now.
+    /// Creates the arbiter of the member `own`, which was elected leader at `now`.
     #[must_use]
     pub fn new(own: Member, now: Instant) -> Self {
         Self { own, elected_at: now, told: BTreeMap::new(), holds: BTreeMap::new() }
     }
 
-    /// When this leader was elected.
+    /// Returns the time at which this leader was elected.
     #[must_use]
     pub fn elected_at(&self) -> Instant {
         self.elected_at
     }
 
-    /// When `member` was last heard; `None`: not since the election.
+    /// Returns the time of `member`'s last heartbeat, or `None` if none arrived since the election.
     #[must_use]
     pub fn heard_at(&self, member: Member) -> Option<Instant> {
         self.told.get(&member).map(|told| told.at)
     }
 
-    /// Whether it holds an accusation.
+    /// Returns whether any failure report awaits a decision.
     #[must_use]
     pub fn is_judging(&self) -> bool {
         !self.holds.is_empty()
     }
 
-    /// Whether `member` is heard now.
+    /// Returns whether a heartbeat from `member` arrived within the last [`FRESH`].
     #[must_use]
     pub fn is_fresh(&self, now: Instant, member: Member) -> bool {
         self.heard_at(member).is_some_and(|at| now.since(at) < FRESH)
     }
 
-    /// Takes a metadata heartbeat. What is granted by it is added to `granted`.
+    /// Records a metadata heartbeat and decides the reports that are due. Appends accepted commands
+    /// to `granted`.
     pub fn hear(
         &mut self,
         now: Instant,
@@ -146,7 +154,7 @@ impl Arbiter {
         self.judge_seconded(now, map, granted);
     }
 
-    /// Takes an accusation: `command` is `by`'s, because it suspects `accused`.
+    /// Handles a failure report: `by` proposes `command` because it suspects `accused`.
     pub fn accuse(
         &mut self,
         now: Instant,
@@ -192,7 +200,7 @@ impl Arbiter {
         Ruling::Hold
     }
 
-    /// The accused's process is gone: all that is held against it is granted.
+    /// Accepts all held reports about `accused`, whose process is gone: it refused a connection.
     pub fn refused(&mut self, accused: Member, granted: &mut Vec<Command>) {
         let pairs: Vec<_> = self.holds.keys().filter(|pair| pair.1 == accused).copied().collect();
         for pair in pairs {
@@ -201,12 +209,13 @@ impl Arbiter {
         }
     }
 
-    /// Does what time brings. What is granted is added to `granted`.
+    /// Accepts reports about dead members, drops lapsed reports and decides seconded ones. Appends
+    /// accepted commands to `granted`.
     pub fn tick(&mut self, now: Instant, map: &Map, granted: &mut Vec<Command>) {
         let dead: Vec<_> =
             self.holds.keys().filter(|pair| !map.is_alive(pair.1)).copied().collect();
         dead.into_iter().for_each(|pair| self.grant(pair, granted));
-        // Nothing was heard of the accuser since the count was due.
+        // A report lapses if the reporter has died or sent no heartbeat since the hold ended.
         self.holds.retain(|(by, _), hold| {
             let is_kept = map.is_alive(*by) && now.since(hold.until) < FRESH;
             if !is_kept {
@@ -217,7 +226,7 @@ impl Arbiter {
         self.judge_seconded(now, map, granted);
     }
 
-    /// How many members are out of contact with `member`, as they are counted.
+    /// Returns the number of members that count as having lost contact with `member`.
     #[must_use]
     pub fn missing(&self, now: Instant, member: Member, map: &Map) -> usize {
         let fresh = |other: Member| self.told.get(&other).filter(|told| now.since(told.at) < FRESH);
@@ -228,20 +237,21 @@ impl Arbiter {
         if member != self.own {
             return told;
         }
-        // Whom others hear and the leader does not: the leader may be the one that is deaf.
+        // A member that others can hear but the leader cannot counts against the leader, because
+        // the fault may be on the leader's side.
         let unheard = others().filter(|&other| fresh(other).is_none()).filter(|&other| {
             let hears_it = |witness: &Member| {
                 *witness != member
                     && fresh(*witness).is_some_and(|told| !told.unheard.contains(other))
             };
-            // Most often nobody does, and it need not be known who would.
+            // Usually no member hears it, so this cheap test avoids computing its peers.
             map.members().any(|witness| hears_it(&witness))
                 && neighbors::peers(map, other).iter().any(hears_it)
         });
         told + unheard.count()
     }
 
-    /// An accused that the leader does not hear needs one more member that suspects it.
+    /// Decides the reports whose suspect the leader cannot hear and a second member also suspects.
     fn judge_seconded(&mut self, now: Instant, map: &Map, granted: &mut Vec<Command>) {
         let unheard: Vec<_> = self
             .holds
@@ -301,8 +311,9 @@ impl Arbiter {
         }
     }
 
-    /// Grants an accusation after the count, and drops those that the accused has made itself: whoever gets its slots soon
-    /// exchanges no heartbeats with it, and is no witness against it any more.
+    /// Accepts a report after the count and drops the suspect's own reports. The member that takes
+    /// over the suspect's slots soon stops exchanging heartbeats with it and could no longer count
+    /// against it.
     fn convict(&mut self, (by, accused): (Member, Member), granted: &mut Vec<Command>) {
         self.grant((by, accused), granted);
         self.holds.retain(|(other, _), _| *other != accused);

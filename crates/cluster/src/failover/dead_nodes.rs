@@ -1,4 +1,5 @@
-//! Declaring members dead that were silent for long (section 8.3).
+//! Declares members dead after a long period without heartbeats (docs/design/replication.md,
+//! section 8.3).
 
 use std::collections::BTreeMap;
 
@@ -12,25 +13,27 @@ use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::META_DEAD;
 
-/// A leader whose own tick was later than this counts everybody's silence afresh.
+/// If the leader's own tick is delayed by more than this, every member's timeout restarts.
 const LATE: Duration = META_DEAD.checked_div(4).expect("not by zero");
 
-/// A process that waits for a name asks for it much more often than this.
+/// How long a claim on a member's name stays valid. A process that waits to register under the name
+/// retries much more often than this.
 const CLAIM_LASTS: Duration = Duration::from_secs(1);
 
-/// Since when each member may be called silent.
+/// Tracks how long each member has been unresponsive.
 #[derive(Debug)]
 pub(crate) struct Deaths {
-    /// Silence before this does not count: the election, or a tick that was late.
+    /// The earliest time from which timeouts count: the election or the last delayed tick.
     from: Instant,
     ticked_at: Instant,
-    /// When each member was first seen in the map.
+    /// When each member first appeared in the map.
     known: BTreeMap<Member, Instant>,
-    /// When too many were silent together last.
+    /// The last time at which too many members were unresponsive at once.
     many_at: Option<Instant>,
-    /// When another process last asked for the name of a member.
+    /// When another process last tried to register under each member's name.
     claimed_at: BTreeMap<Member, Instant>,
-    /// Who is silent for [`META_DEAD`], and is left to an operator.
+    /// Members that have been unresponsive for [`META_DEAD`] but that only an operator may declare
+    /// dead.
     pub(crate) undeclared: Vec<Member>,
 }
 
@@ -46,12 +49,12 @@ impl Deaths {
         }
     }
 
-    /// Notes that another process waits for the name of `member`.
+    /// Records that another process is waiting to register under the name of `member`.
     pub(crate) fn claim(&mut self, now: Instant, member: Member) {
         self.claimed_at.insert(member, now);
     }
 
-    /// Notes that time went on; called before anything is judged.
+    /// Updates the timers. Must be called before `declare`.
     pub(crate) fn tick(&mut self, now: Instant, map: &Map) {
         if now.since(self.ticked_at) > LATE && !without(Rule::LateLeader) {
             self.from = now;
@@ -65,7 +68,8 @@ impl Deaths {
         }
     }
 
-    /// Proposes the death of those who are silent for [`META_DEAD`], unless too many are, or they may serve without a metadata lease.
+    /// Appends `DeclareDead` for each member that has been unresponsive for [`META_DEAD`], unless
+    /// too many members are unresponsive at once or the member may serve without a metadata lease.
     pub(crate) fn declare(
         &mut self,
         now: Instant,
@@ -90,7 +94,8 @@ impl Deaths {
                 undeclared.push(member);
                 continue;
             }
-            // Those who fell silent in the same window. One whose successor is here was replaced, not cut off.
+            // Count the members that became unresponsive in the same window. A member whose name is
+            // claimed was restarted rather than partitioned, so it does not count.
             let together = live.iter().filter(|&&other| {
                 let other_since = since(other);
                 now.since(other_since) > FRESH

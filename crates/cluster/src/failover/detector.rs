@@ -1,11 +1,13 @@
-//! Heartbeats between nodes: the read leases that they carry, and who is suspected to be dead (sections 6.5 and 8.1).
+//! Heartbeats between nodes, which renew read leases and detect failures
+//! (docs/design/replication.md, sections 6.5 and 8.1).
 //!
-//! A heartbeat grants nothing to its sender by itself; the answer does: who answers has promised not to serve the
-//! sender's slots before [`GRANT`] is over by its own clock, and says how new its map is. The sender counts [`LEASE`] from
-//! the time it *sent* the heartbeat, and only once its own map is as new: so it knows of every deposition that its
-//! grantor knew of.
+//! The reply to a heartbeat grants the lease. By replying, a node promises not to serve the
+//! sender's slots for [`GRANT`] on its own clock, and it reports the index of its map. The sender
+//! counts [`LEASE`] from the time at which it *sent* the heartbeat, and uses the lease only once
+//! its own map has reached that index. It has therefore seen every change of primary that the
+//! grantor had seen.
 //!
-//! Invariant: `GRANT ≥ LEASE × (1 + 2ρ)` for clocks that drift at most ρ from each other.
+//! Invariant: `GRANT ≥ LEASE × (1 + 2ρ)`, where ρ bounds the drift between two clocks.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -16,82 +18,84 @@ use crate::map::view::Leases;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::{DRIFT_THOUSANDTHS, HEARTBEAT_PERIOD};
 
-/// How long a read lease is, for its holder.
+/// Duration of a read lease on the holder's clock.
 pub const LEASE: Duration = Duration::from_millis(250);
-/// How long a read lease is, for its grantor.
+/// Duration of a read lease on the grantor's clock.
 pub const GRANT: Duration = Duration::from_millis(275);
-/// Silence for so long makes a suspect.
+/// A peer from which nothing arrives for this long is suspected.
 pub const DETECT: Duration = Duration::from_millis(500);
-/// The heartbeats whose send time is remembered: answers to older ones are ignored.
+/// Number of recent heartbeats whose send time is kept. Replies to older ones are ignored.
 const SENT_MAX: usize = 64;
-/// A tick that is later than this after the one before was late itself: nobody is blamed for a while.
+/// A longer gap between ticks means that this node stalled. It then suspects no peer of a timeout
+/// for two heartbeat periods.
 const LATE: Duration = Duration::from_millis(125);
 
 const _: () =
     assert!(GRANT.as_micros() * 1000 >= LEASE.as_micros() * (1000 + 2 * DRIFT_THOUSANDTHS));
 
-/// What is sent to a peer.
+/// A heartbeat request or reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Beat {
-    /// A heartbeat, and the sender's map index.
+    /// A heartbeat request.
     Ask {
-        /// Its number.
+        /// The heartbeat's sequence number.
         id: u64,
-        /// What the sender has applied.
+        /// The map index that the sender has applied.
         idx: MapIdx,
-        /// Whether it has hardly any room left for copies.
+        /// Whether the sender is almost out of memory for backup data.
         is_short: bool,
     },
-    /// The answer.
+    /// The reply to a heartbeat, which grants a read lease.
     Answer {
-        /// The heartbeat's number.
+        /// The `id` of the request.
         id: u64,
-        /// What the sender has applied, read after it raised the grant.
+        /// The map index that the sender has applied, read after it extended the grant.
         idx: MapIdx,
     },
 }
 
 crate::codec::encoded_enum!(Beat, "heartbeat" { 0 => Ask { id, idx, is_short }, 1 => Answer { id, idx } });
 
-/// What follows from a beat.
+/// The action that the caller must take after a heartbeat message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reaction {
-    /// Nothing to send.
+    /// Do nothing.
     None,
-    /// To be sent to the peer.
+    /// Send this reply to the peer.
     Answer(Beat),
-    /// The peer's map is newer: it is to be asked for it.
+    /// Request the peer's map, which is newer.
     AskMap,
 }
 
-/// The heartbeats of one node.
+/// One node's heartbeat and failure detection state.
 #[derive(Debug)]
 pub struct Heartbeats {
     peers: BTreeMap<NodeId, Peer>,
-    /// The send times of the last heartbeats.
+    /// The ids and send times of recent heartbeats.
     sent: VecDeque<(u64, Instant)>,
     id: u64,
     sent_at: Option<Instant>,
-    /// Answers whose sender's map is newer than ours: member, send time of the heartbeat, its index.
+    /// Replies from peers with a newer map, which count once that map is applied. Each holds the
+    /// peer, the heartbeat's send time and the peer's map index.
     parked: Vec<(Member, Instant, MapIdx)>,
     ticked_at: Instant,
-    /// Nobody is suspected before.
+    /// No peer is suspected of a timeout before this time.
     grace_until: Instant,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Peer {
     member: Member,
-    /// When anything was last heard of it.
+    /// When any message last arrived from the peer.
     heard_at: Instant,
-    /// The send time of the last heartbeat that it answered.
+    /// The send time of the latest heartbeat to which the peer replied.
     answered_at: Instant,
-    /// Its process is gone: a connection was reset and the next one refused.
+    /// Whether the peer's process is gone: a connection was reset and the reconnect was refused.
     is_refused: bool,
 }
 
 impl Heartbeats {
-    /// Of a node that starts now.
+    /// Creates the state of a node that starts at `now`.
     #[must_use]
     pub fn new(now: Instant) -> Self {
         Self {
@@ -105,7 +109,8 @@ impl Heartbeats {
         }
     }
 
-    /// Says with whom heartbeats are exchanged from now on. Time before that is not silence.
+    /// Sets the members with which this node exchanges heartbeats. A new peer's timeouts start at
+    /// `now`.
     pub fn set_peers(&mut self, now: Instant, members: &BTreeSet<Member>) {
         self.peers.retain(|_, peer| members.contains(&peer.member));
         let since = if without(Rule::ClocksAfresh) { Instant(0) } else { now };
@@ -116,16 +121,19 @@ impl Heartbeats {
         self.parked.retain(|(member, ..)| members.contains(member));
     }
 
-    /// The members that heartbeats are exchanged with.
+    /// Returns the members with which this node exchanges heartbeats.
     pub fn peers(&self) -> impl Iterator<Item = Member> + '_ {
         self.peers.values().map(|peer| peer.member)
     }
 
-    /// Does what time brings; the heartbeat to be sent to every peer, when one is due. `idx` is the map index that is
-    /// applied; `is_short`: whether there is hardly any room left for copies. To be called every 10 ms, and only while all shards make progress: a node that hangs loses its leases.
+    /// Returns the heartbeat to send to every peer, if one is due. `idx` is the applied map index,
+    /// and `is_short` is whether this node is almost out of memory for backup data.
+    ///
+    /// Call this every 10 ms, and only while all shards make progress, so that a hung node loses
+    /// its leases.
     pub fn tick(&mut self, now: Instant, (idx, is_short): (MapIdx, bool)) -> Option<Beat> {
         if now.since(self.ticked_at) > LATE {
-            // What waits in the sockets was not heard yet.
+            // This node stalled, so messages from peers may still be unread in its sockets.
             self.grace_until = self.grace_until.max(now.after(2 * HEARTBEAT_PERIOD));
         }
         self.ticked_at = now;
@@ -141,15 +149,15 @@ impl Heartbeats {
         Some(Beat::Ask { id: self.id, idx, is_short })
     }
 
-    /// Forgets what was sent: this node's clock has stood still, or went wrong, and an answer to it would give a lease that is older than it
-    /// seems.
+    /// Forgets all outstanding heartbeats after this node's clock paused or jumped. A reply to one
+    /// of them would grant a lease that is older than it appears.
     pub fn distrust(&mut self) {
         self.sent.clear();
         self.parked.clear();
         self.sent_at = None;
     }
 
-    /// Notes that something came from `member`.
+    /// Records that a message arrived from `member`.
     pub fn heard(&mut self, now: Instant, member: Member) {
         if let Some(peer) = self.peers.get_mut(&member.node).filter(|peer| peer.member == member) {
             peer.heard_at = now;
@@ -157,15 +165,16 @@ impl Heartbeats {
         }
     }
 
-    /// Notes that the process of `member` is gone: its connection was reset and the next one was refused.
+    /// Records that the process of `member` is gone: its connection was reset and the reconnect was
+    /// refused.
     pub fn refused(&mut self, member: Member) {
         if let Some(peer) = self.peers.get_mut(&member.node).filter(|peer| peer.member == member) {
             peer.is_refused = true;
         }
     }
 
-    /// Takes a heartbeat or an answer of `from`; `applied` reads the map index that every shard of this node has
-    /// applied.
+    /// Handles a heartbeat request or reply from `from`. `applied` returns the map index that every
+    /// shard of this node has applied.
     pub fn receive(
         &mut self,
         now: Instant,
@@ -179,7 +188,8 @@ impl Heartbeats {
         match beat {
             Beat::Ask { id, idx, is_short } => {
                 leases.note_short(from, is_short);
-                // First the grant, then the index: whoever learns the index knows of what we granted before.
+                // Extend the grant before reading the index. A map applied in between then either
+                // includes this grant in its fence or is reported to the sender.
                 if !leases.grant(from, now.after(GRANT)) {
                     return if idx > applied() { Reaction::AskMap } else { Reaction::None };
                 }
@@ -202,7 +212,8 @@ impl Heartbeats {
         }
     }
 
-    /// The map up to `idx` was applied by every shard: answers that waited for it count.
+    /// Activates the leases of parked replies, now that every shard has applied the map up to
+    /// `idx`.
     pub fn applied(&mut self, idx: MapIdx, leases: &Leases) {
         self.parked.retain(|&(member, sent_at, theirs)| {
             if theirs <= idx {
@@ -212,7 +223,7 @@ impl Heartbeats {
         });
     }
 
-    /// Whether `member` is suspected to be dead.
+    /// Returns whether `member` is suspected to be dead.
     #[must_use]
     pub fn is_suspect(&self, now: Instant, member: Member) -> bool {
         let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
@@ -227,7 +238,7 @@ impl Heartbeats {
         peer.is_refused || is_silent
     }
 
-    /// Who is suspected to be dead.
+    /// Returns the peers that are suspected to be dead.
     pub fn suspects(&self, now: Instant) -> impl Iterator<Item = Member> + '_ {
         self.peers.values().filter(move |peer| self.is_missed(now, peer)).map(|peer| peer.member)
     }

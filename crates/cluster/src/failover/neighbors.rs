@@ -1,5 +1,6 @@
-//! Which members exchange heartbeats: those that hold a slot together, and neighbours in the order of nodes, so that
-//! each has witnesses (section 6.5).
+//! Selects a member's heartbeat peers: the members with which it shares a slot, and its neighbors
+//! in node order. The neighbors ensure that every member has observers (docs/design/replication.md,
+//! section 6.5).
 
 #[cfg(test)]
 mod tests;
@@ -10,11 +11,12 @@ use ringhold_types::id::Member;
 
 use crate::map::{Map, SlotConfig};
 
-/// Neighbours on each side. Nodes of one zone share no slot; up to nine members all are witnesses of one another none the less.
+/// Number of neighbors on each side. With four, all members of a cluster of up to nine monitor each
+/// other, including those in the same zone, which share no slots.
 const NEIGHBOURS: usize = 4;
 
-/// The members that `member` exchanges heartbeats with; none when it is not alive. Looks at each
-/// configuration once, and at no more when all members are peers.
+/// Returns the heartbeat peers of `member`, or an empty set if it is not alive. Visits each
+/// distinct slot configuration at most once, and stops early when all members are peers.
 #[must_use]
 pub fn peers(map: &Map, member: Member) -> BTreeSet<Member> {
     let members: Vec<Member> = map.members().collect();
@@ -39,7 +41,7 @@ pub fn peers(map: &Map, member: Member) -> BTreeSet<Member> {
     members.into_iter().zip(are_peers).filter(|(_, is_peer)| *is_peer).map(|(it, _)| it).collect()
 }
 
-/// Those that hold a slot or are being filled.
+/// Returns a slot's in-sync members and transfer targets.
 fn holders(config: &SlotConfig) -> impl Iterator<Item = Member> {
     config.isr.iter().copied().chain(config.filling.iter().map(|filling| filling.member))
 }

@@ -1,4 +1,5 @@
-//! What a member asks of the metadata because it suspects others, or because the map shows them dead (section 8.2).
+//! Builds the failover commands that a member proposes for peers that it suspects or that the map
+//! shows as dead (docs/design/replication.md, section 8.2).
 
 #[cfg(test)]
 mod tests;
@@ -14,20 +15,22 @@ use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::HEARTBEAT_PERIOD;
 
-/// A member accuses on suspicion only while its last answer of the metadata leader is to a message that it sent within
-/// this.
+/// A member may report a suspected failure only if the metadata leader has replied to a message
+/// that the member sent less than this long ago.
 pub const RIGHT: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
-/// A proposal whose effect is not seen is repeated after this and the time that the last one took.
+/// Interval at which a proposal is repeated until its effect appears in the map, in addition to the
+/// latency of the last proposal.
 pub const REPEAT: Duration = Duration::from_millis(20);
-/// A backup waits so long for each that is before it in the in-sync set.
+/// Before it proposes a takeover, a backup waits this long for each backup that precedes it in the
+/// in-sync set.
 pub const RANK: Duration = Duration::from_millis(60);
 
-/// The accusations of one member.
+/// One member's state for reporting failed peers.
 #[derive(Debug, Default)]
 pub struct FailoverProposer {
-    /// Those that are suspected or gone.
+    /// Members that are suspected or dead.
     suspects: BTreeMap<Member, Suspect>,
-    /// The members that hold a slot with this one and are not alive in the map of this index.
+    /// A map index, and the dead members that share a slot with this member in that map.
     gone: (MapIdx, BTreeSet<Member>),
 }
 
@@ -35,13 +38,15 @@ pub struct FailoverProposer {
 struct Suspect {
     since: Instant,
     accused_at: Option<Instant>,
-    /// The commands against it, and of which map and how many turns of [`RANK`] they are.
+    /// Cached commands against the suspect, with the map index and the number of elapsed [`RANK`]
+    /// intervals for which they were built.
     made: Option<(MapIdx, u128, Vec<Command>)>,
 }
 
 impl FailoverProposer {
-    /// The commands that `me` proposes now against `suspects`, each with its accused. Until `right_until` it may accuse
-    /// on suspicion; members that the map shows dead are accused without that.
+    /// Returns the commands that `me` should propose now, each paired with the member that it
+    /// reports. Members in `suspects` are reported only before `right_until`. Members that the map
+    /// shows as dead are reported at any time.
     pub fn accuse(
         &mut self,
         now: Instant,
@@ -69,7 +74,7 @@ impl FailoverProposer {
                 continue;
             }
             suspect.accused_at = Some(now);
-            // From then on it is everybody's turn, and the commands need not be made anew.
+            // After `ISR_MAX` intervals every rank is eligible, so the cached commands stay valid.
             let turns =
                 (now.since(suspect.since).as_nanos() / RANK.as_nanos()).min(ISR_MAX as u128);
             let made = suspect.made.take().filter(|made| (made.0, made.1) == (map.idx, turns));
@@ -83,7 +88,7 @@ impl FailoverProposer {
     }
 }
 
-/// The members that hold a slot with `me` and are not alive.
+/// Returns the dead members that share a slot with `me`.
 fn gone(me: Member, map: &Map) -> BTreeSet<Member> {
     let live: Vec<Member> = map.members().collect();
     let mine = map.configs().filter(|(config, _)| config.isr.contains(&me));
@@ -91,7 +96,8 @@ fn gone(me: Member, map: &Map) -> BTreeSet<Member> {
     holders.filter(|member| live.binary_search(member).is_err()).collect()
 }
 
-/// What `me` is to do about `suspect`, which has been one for so many turns of [`RANK`].
+/// Returns the removal and takeover commands of `me` against `suspect`, which has been suspected
+/// for `turns` intervals of [`RANK`].
 fn commands_against(me: Member, (map, suspect): (&Map, Member), turns: u128) -> Vec<Command> {
     let led = map.slots_where(|config| config.primary == Some(me) && config.isr.contains(&suspect));
     let followed = map.slots_where(|config| {

@@ -1,4 +1,5 @@
-//! What may be done with a slot now, and told of it.
+//! Admission checks: whether a slot may execute a read or a write now, and whether the reply must
+//! wait.
 
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
@@ -8,11 +9,12 @@ use super::{Admission, LAG_LEN_MAX, LAG_MAX, Replicas};
 use crate::testing::mutants::{Rule, without};
 
 impl Replicas {
-    /// Whether a request that may write to `slot` may be executed at `now`, a time read after it was received.
+    /// Checks whether a request that may write to `slot` can be executed. `now` must have been read
+    /// after the request was received.
     ///
     /// # Errors
     ///
-    /// [`Admission`]: why not, and what to do.
+    /// [`Admission`] states whether to reroute, hold or reject the request.
     #[inline]
     pub fn may_write(&self, slot: Slot, now: Instant) -> Result<(), Admission> {
         let replica = self.replica(slot);
@@ -32,11 +34,12 @@ impl Replicas {
         Ok(())
     }
 
-    /// Whether this member serves `slot` at `now`, as far as it knows: another may have taken over.
+    /// Checks whether this member is serving `slot` at `now`. Read leases are not checked, so
+    /// another member may already have taken over.
     ///
     /// # Errors
     ///
-    /// [`Admission`]: why not, and what to do.
+    /// [`Admission`] states whether to reroute or hold the request.
     #[inline]
     pub fn may_serve(&self, slot: Slot, now: Instant) -> Result<(), Admission> {
         let Role::Primary(phase) = self.replica(slot).role else {
@@ -49,12 +52,12 @@ impl Replicas {
         Ok(())
     }
 
-    /// Whether a request that writes nothing may be evaluated for `slot` at `now`, a time read after it was received.
-    /// What it saw may be told once [`Replicas::gate`] has passed.
+    /// Checks whether a read of `slot` can be evaluated. `now` must have been read after the
+    /// request was received. The reply must still wait for [`Replicas::gate`].
     ///
     /// # Errors
     ///
-    /// [`Admission`]: why not, and what to do.
+    /// [`Admission`] states whether to reroute or hold the request.
     #[inline]
     pub fn may_read(&self, slot: Slot, now: Instant) -> Result<(), Admission> {
         self.may_serve(slot, now)?;
@@ -66,13 +69,14 @@ impl Replicas {
         }
     }
 
-    /// Whether a read of a key (its hash as in [`Replicas::append`]) may be answered at once: [`Replicas::may_read`] lets it, and there is nothing that it has to wait for
-    /// ([`Replicas::gate`]).
+    /// Returns whether a read can be answered immediately: [`Replicas::may_read`] succeeds and
+    /// [`Replicas::gate`] finds no uncommitted operation on the key. `key` is the key's hash, as in
+    /// [`Replicas::append`].
     #[inline]
     #[must_use]
     pub fn may_tell(&self, slot: Slot, now: Instant, key: u64) -> bool {
         let replica = self.replica(slot);
-        // What nearly all slots are.
+        // Fast path for the common case: one backup and nothing uncommitted.
         if let (Role::Primary(Phase::Serving), Needs::One(member)) = (replica.role, replica.needs)
             && replica.commit == replica.tail.last().seq
             && now < self.view.leases.held_until(member)
@@ -83,8 +87,8 @@ impl Replicas {
         self.may_read(slot, now).is_ok() && self.gate(slot, &[key]).is_none()
     }
 
-    /// Whether so much of `slot` is not committed, or for so long, that replies have to wait for it even where they need not
-    /// in general.
+    /// Returns whether the unacknowledged writes to `slot` exceed the size or age limit, so that
+    /// replies must wait for the commit even in relaxed mode.
     #[must_use]
     pub fn is_lagging(&self, slot: Slot, now: Instant) -> bool {
         let replica = self.replica(slot);
@@ -96,7 +100,7 @@ impl Replicas {
         replica.tail.len() > LAG_LEN_MAX || timed.any(|at| now.since(at) > LAG_MAX)
     }
 
-    /// Whether a member that has to acknowledge what is written to `slot` has hardly any room left.
+    /// Returns whether any member that must acknowledge writes to `slot` is almost out of memory.
     #[must_use]
     pub fn is_short_of_room(&self, slot: Slot) -> bool {
         self.requires(slot).any(|member| self.view.leases.is_short(member))

@@ -1,4 +1,4 @@
-//! Peers beside a naive look at every slot, over random maps.
+//! Compares `peers` with a naive scan of every slot, on random maps.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use crate::map::{ClusterId, Founding, Map, Settings, SlotConfig};
 
 const TERM: u64 = 3;
 
-/// Maps of fourteen nodes as random commands follow one another; `each` is shown some of them.
+/// Applies random commands to a map of up to fourteen nodes and passes some of the resulting maps
+/// to `each`.
 fn random_maps(seed: u64, mut each: impl FnMut(&Map)) {
     let mut prng = Prng::new(seed);
     let settings = Settings::STANDARD;
@@ -63,7 +64,7 @@ fn random_command(map: &Map, prng: &mut Prng) -> Option<Command> {
     })
 }
 
-/// The members that `member` shares a slot with or stands beside.
+/// Returns the members that share a slot with `member` or are its neighbors.
 fn naive(map: &Map, member: Member) -> BTreeSet<Member> {
     let members: Vec<Member> = map.members().collect();
     let mut peers = BTreeSet::new();

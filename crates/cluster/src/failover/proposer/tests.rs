@@ -1,4 +1,4 @@
-//! When a member accuses, and of what.
+//! Tests of when a member reports a failure and which commands it proposes.
 
 use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::slot::SLOTS;
@@ -12,7 +12,8 @@ use crate::map::{ClusterId, FOUNDER, Founding, Map, Settings};
 
 const TERM: u64 = 3;
 
-/// Three nodes in sync in every slot, in this order; the first leads them all.
+/// Returns a map in which nodes 1, 2 and 3 are in sync for every slot, in that order, and node 1 is
+/// the primary.
 fn three() -> Map {
     let name = |node: u32| NodeName::new(&format!("n{node}")).expect("a name");
     let announced = |node: u32| Announcement::of(node.into(), node.into(), "peer");
@@ -51,7 +52,7 @@ fn a_dead_primary_is_taken_over_by_rank_and_asked_for_again_after_a_while() {
     apply(&mut map, Command::DeclareDead { member: FOUNDER, term: None });
     let mut accuser = FailoverProposer::default();
     let mut takes_over = |now: Instant| {
-        // Without the right to accuse: the map says it.
+        // The map shows the primary as dead, so no recent contact with the leader is needed.
         let commands = accuser.accuse(now, (member(3), &map), std::iter::empty(), Instant(0));
         let (batch, by) = (Batch { slots: SlotSet::all(), as_of: map.idx }, member(3));
         let expected = [(FOUNDER, Command::TakeOver { batch, by })];
