@@ -340,7 +340,7 @@ impl Replicas {
             let config = map.slot(slot);
             assert!(
                 config.primary == Some(me) && config.isr[..] == [me],
-                "a member alone is all that a slot has"
+                "a standalone member is the primary and only replica of every slot"
             );
             *replicas.replica_mut(slot) = Replica::alone(config.epoch, config.generation);
             replicas.wake(slot);
@@ -461,7 +461,7 @@ impl Replicas {
     /// Returns the slot at index `idx` of `slots`.
     fn slot_at(&self, idx: usize) -> Slot {
         let number = u16::try_from(idx << self.shards_log2 | self.shard).ok();
-        number.and_then(Slot::new).expect("the index is one of a slot")
+        number.and_then(Slot::new).expect("the index maps to a valid slot")
     }
 
     /// Prefetches the state that a read of `slot` needs.
@@ -714,19 +714,19 @@ impl Replicas {
         let mut tails = Tails::default();
         for slot in Slot::all().filter(|&slot| self.has(slot)) {
             let replica = self.replica(slot);
-            assert!(replica.tail.base().seq <= replica.commit, "what is kept begins at the commit");
-            assert!(replica.commit <= replica.tail.last().seq, "what is committed is there");
+            assert!(replica.tail.base().seq <= replica.commit, "the log starts at or before the commit");
+            assert!(replica.commit <= replica.tail.last().seq, "the commit does not exceed the log");
             let is_primary = matches!(replica.role, Role::Primary(_));
-            assert_eq!(replica.primary.is_some(), is_primary, "only a primary leads");
+            assert_eq!(replica.primary.is_some(), is_primary, "only a primary has primary state");
             let is_noted = replica.primary.iter().all(|it| it.is_changing || !it.has_change());
-            assert!(is_noted, "a change of owners is noted");
+            assert!(is_noted, "`is_changing` is set while a membership change is pending");
             let required = self.requires_by_map(slot);
-            assert!(self.requires(slot).eq(required), "what a primary needs is noted");
-            assert!(is_primary || !replica.tail.has_waiting(), "only a primary's replies wait");
-            assert!(replica.tail.is_in_order(replica.commit), "replies leave in order, and once");
+            assert!(self.requires(slot).eq(required), "the cached required set matches the map");
+            assert!(is_primary || !replica.tail.has_waiting(), "only a primary has waiting replies");
+            assert!(replica.tail.is_in_order(replica.commit), "replies are released in gate order, at most once");
             let Tails { all, own } = self.tail_of(slot);
             tails = Tails { all: tails.all + all, own: tails.own + own };
         }
-        assert_eq!(tails, self.tails, "what is kept is counted");
+        assert_eq!(tails, self.tails, "the log size totals match the logs");
     }
 }

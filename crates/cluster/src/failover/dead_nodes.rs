@@ -14,7 +14,7 @@ use crate::testing::mutants::{Rule, without};
 use crate::timing::META_DEAD;
 
 /// If the leader's own tick is delayed by more than this, every member's timeout restarts.
-const LATE: Duration = META_DEAD.checked_div(4).expect("not by zero");
+const LATE: Duration = META_DEAD.checked_div(4).expect("the divisor is not zero");
 
 /// How long a claim on a member's name stays valid. A process that waits to register under the name
 /// retries much more often than this.

@@ -18,7 +18,7 @@ const TERM: u64 = 3;
 fn random_maps(seed: u64, mut each: impl FnMut(&Map)) {
     let mut prng = Prng::new(seed);
     let settings = Settings::STANDARD;
-    let name = |node: u64| NodeName::new(&format!("n{node}")).expect("a name");
+    let name = |node: u64| NodeName::new(&format!("n{node}")).expect("the name is valid");
     let announced = |nonce: u64| Announcement::of(nonce.into(), nonce, "peer");
     let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
     let mut map = Map::founded(founding, name(1), announced(1));
@@ -45,7 +45,7 @@ fn random_command(map: &Map, prng: &mut Prng) -> Option<Command> {
     let batch = Batch { slots, as_of: map.idx };
     let config: &SlotConfig = map.slot(Slot::new(first)?);
     let mut one_of = |members: Vec<Member>| {
-        let at = usize::try_from(prng.below(members.len().max(1) as u64)).expect("an index");
+        let at = usize::try_from(prng.below(members.len().max(1) as u64)).expect("the index fits in usize");
         members.get(at).copied()
     };
     let (live, in_sync) = (one_of(map.members().collect())?, one_of(config.isr.to_vec())?);
@@ -92,13 +92,13 @@ fn peers_are_those_of_every_slot() {
         random_maps(seed, |map| {
             known.extend(map.members());
             for &member in &known {
-                assert_eq!(peers(map, member), naive(map, member), "{member} of seed {seed}");
+                assert_eq!(peers(map, member), naive(map, member), "{member}, seed {seed}");
             }
             let others = map.members().count().saturating_sub(1);
             for member in map.members() {
-                assert!(peers(map, member).len() >= others.min(8), "{member} has witnesses");
+                assert!(peers(map, member).len() >= others.min(8), "{member} has too few observers");
             }
         });
-        assert!(known.len() > 14, "some registered anew");
+        assert!(known.len() > 14, "some nodes registered more than once");
     }
 }

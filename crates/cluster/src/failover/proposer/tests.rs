@@ -15,7 +15,7 @@ const TERM: u64 = 3;
 /// Returns a map in which nodes 1, 2 and 3 are in sync for every slot, in that order, and node 1 is
 /// the primary.
 fn three() -> Map {
-    let name = |node: u32| NodeName::new(&format!("n{node}")).expect("a name");
+    let name = |node: u32| NodeName::new(&format!("n{node}")).expect("the name is valid");
     let announced = |node: u32| Announcement::of(node.into(), node.into(), "peer");
     let founding = Founding {
         cluster: ClusterId(1),
@@ -61,9 +61,9 @@ fn a_dead_primary_is_taken_over_by_rank_and_asked_for_again_after_a_while() {
     };
     let start = Instant(1_000_000_000);
     let turn = start.after(RANK);
-    assert!(!takes_over(start), "the one before it has its turn");
+    assert!(!takes_over(start), "the first backup goes first");
     assert!(takes_over(turn));
-    assert!(!takes_over(turn), "once for a while");
+    assert!(!takes_over(turn), "not repeated before the retry interval");
     assert!(takes_over(turn.after(REPEAT)));
 }
 
@@ -81,7 +81,7 @@ fn a_suspected_backup_is_removed_from_the_map_of_the_day_while_there_is_a_right_
             .map(|(accused, command)| {
                 let Command::RemoveReplica { batch, is_planned: false, victim, .. } = command
                 else {
-                    panic!("only removals are asked for: {command:?}");
+                    panic!("expected only removals, got {command:?}");
                 };
                 assert_eq!(victim, accused);
                 (batch.slots.len(), batch.as_of)
@@ -92,7 +92,7 @@ fn a_suspected_backup_is_removed_from_the_map_of_the_day_while_there_is_a_right_
     let all = SlotSet::all().len();
     assert_eq!(removed(&map, Instant(0)), []);
     assert_eq!(removed(&map, always), [(all, map.idx)]);
-    assert_eq!(removed(&map, always), [(all, map.idx)], "again while nothing changes");
+    assert_eq!(removed(&map, always), [(all, map.idx)], "repeated while the map is unchanged");
     let slots = SlotSet::all().iter().take(100).collect();
     let batch = Batch { slots, as_of: map.idx };
     let (by, victim) = (FOUNDER, member(2));
