@@ -1,4 +1,5 @@
-//! A slot's backup: whom it follows, what it takes, and when its data is void (sections 6.3, 7.2 and 7.3).
+//! The backup side of replication: following a primary, applying its operations and discarding
+//! stale data (docs/design/replication.md, sections 6.3, 7.2 and 7.3).
 
 use ringhold_types::id::{Epoch, Generation, MapIdx, Member, Seq};
 use ringhold_types::slot::Slot;
@@ -13,10 +14,11 @@ use crate::replication::message::{Body, Message, Operations, Position, Stamp};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 
-/// The most bytes of operations that an answer to a new primary carries; it asks for the rest.
+/// Maximum bytes of operations in one `Fetched` reply. The new primary fetches the rest with
+/// further requests.
 const FETCHED_LEN_MAX: usize = 256 << 10;
 
-/// What opens a session.
+/// The fields with which `Sync` and `TransferStart` open a session.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Session {
     pub(super) epoch: Epoch,
@@ -25,7 +27,7 @@ pub(super) struct Session {
     pub(super) ver: MapIdx,
 }
 
-/// What comes with operations.
+/// The fields of a `Replicate` message other than its operations.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Head {
     pub(super) epoch: Epoch,
@@ -36,7 +38,8 @@ pub(super) struct Head {
 }
 
 impl Replicas {
-    /// Acts on a configuration in which this member is not a primary that goes on.
+    /// Applies a slot configuration under which this member neither becomes nor remains the
+    /// primary.
     pub(super) fn follow_map(
         &mut self,
         slot: Slot,
@@ -51,12 +54,12 @@ impl Replicas {
             store.set_kept(slot, Kept::Backup);
         }
         if !without(Rule::Sealing) {
-            // Sealed: nothing of older epochs is acknowledged from here on.
+            // Seal the replica: it acknowledges nothing from older epochs from now on.
             self.promise(slot, config.epoch);
         }
         let replica = self.replica(slot);
         if replica.primary.is_some() || config.ver < replica.auth_ver && !without(Rule::AuthVer) {
-            // The session that is followed is of a newer configuration.
+            // This configuration is older than the one that the current session is based on.
             return;
         }
         let transfer_id = replica.transfer_id;
@@ -76,7 +79,7 @@ impl Replicas {
         }
     }
 
-    /// This member's data of the slot is void.
+    /// Gives up the replica role and discards the slot's data.
     pub(super) fn become_idle(&mut self, slot: Slot, store: &mut impl SlotStore) {
         let replica = self.replica_mut(slot);
         replica.role = Role::Idle;
@@ -91,7 +94,7 @@ impl Replicas {
         out.messages.push((to, Message { slot, body }));
     }
 
-    /// A primary opens a session.
+    /// Handles `Sync`, with which a primary opens a session.
     pub(super) fn on_sync(
         &mut self,
         (slot, from): (Slot, Member),
@@ -105,7 +108,8 @@ impl Replicas {
         }
         let is_same = session.epoch == replica.promised && replica.follows == Some(from);
         if is_same && session.sid < replica.sid || session.generation != replica.generation {
-            // Another generation: the map that says so is on its way, and asks this again.
+            // Ignore an old session or another generation. In the second case the new map will
+            // arrive, and the primary repeats its `Sync`.
             return;
         }
         if session.epoch > replica.promised {
@@ -113,7 +117,8 @@ impl Replicas {
                 self.step_down(slot, out);
                 store.set_kept(slot, Kept::Backup);
             }
-            // A primary that the map does not know yet: what was granted to anybody may have to run out.
+            // The local map does not show this primary yet. The previous one is therefore unknown,
+            // and the fence must cover the leases granted to every node.
             mark("fence.ahead-of-map");
             let granted = self.view.leases.granted_until_max();
             let replica = self.replica_mut(slot);
@@ -125,7 +130,8 @@ impl Replicas {
             return;
         }
         if !is_same {
-            // What had no room was the one before's, and may never have been.
+            // The operation that did not fit came from the previous primary and may never be sent
+            // again.
             replica.full_since = None;
         }
         replica.follows = Some(from);
@@ -136,7 +142,7 @@ impl Replicas {
         out.messages.push((from, Message { slot, body }));
     }
 
-    /// A new primary lacks operations that this backup has.
+    /// Handles `Fetch`, with which a new primary requests operations that it lacks.
     pub(super) fn on_fetch(
         &mut self,
         (slot, from): (Slot, Member),
@@ -150,7 +156,8 @@ impl Replicas {
             && replica.sid == sid
             && replica.role == Role::Backup
             && first <= replica.tail.last().seq;
-        // At or below the commit it is late, or the asker lacks what it must have; it will find that out itself.
+        // A request at or below the commit is either stale or from a primary that lacks committed
+        // operations. That primary detects the violation itself.
         if !is_asked || first <= replica.commit {
             return;
         }
@@ -162,7 +169,7 @@ impl Replicas {
         out.messages.push((from, Message { slot, body }));
     }
 
-    /// Operations of the primary that this backup follows.
+    /// Handles `Replicate`: applies the primary's operations and acknowledges them.
     pub(super) fn on_replicate(
         &mut self,
         now: Instant,
@@ -184,7 +191,8 @@ impl Replicas {
         }
         let last = replica.tail.last().seq;
         if prev.seq > last && replica.full_since.is_some() {
-            // What is missing comes again by itself, when there may be room.
+            // The gap is due to lack of memory. Wait for the primary's timed retransmission, when
+            // memory may be available.
             return;
         }
         if prev.seq > last {
@@ -208,7 +216,7 @@ impl Replicas {
             mark("room.backup-gives-up");
             Body::GaveUp { sid }
         } else if !is_any {
-            // Who is only told what is committed has acknowledged it before.
+            // A message that only announces the commit needs no acknowledgment.
             return;
         } else {
             Body::Ack { epoch, sid, seq: last }
@@ -216,7 +224,8 @@ impl Replicas {
         out.messages.push((from, Message { slot, body }));
     }
 
-    /// Applies the operations after `before` that this copy does not have; false: the copy is void.
+    /// Applies those operations after `before` that this replica lacks. Returns false if the
+    /// replica became invalid.
     fn take_operations(
         &mut self,
         now: Instant,
@@ -256,7 +265,8 @@ impl Replicas {
         true
     }
 
-    /// The slot's data is going to come; what is here is void.
+    /// Handles `TransferStart`: discards the slot's data and prepares to receive it from the
+    /// primary.
     pub(super) fn on_transfer_start(
         &mut self,
         (slot, from): (Slot, Member),
@@ -292,7 +302,7 @@ impl Replicas {
         store.set_kept(slot, Kept::Backup);
     }
 
-    /// A part of the slot's data.
+    /// Handles `TransferPart`: applies the next part of the slot's data.
     pub(super) fn on_transfer_part(
         &mut self,
         at: (Slot, Member),
@@ -303,7 +313,7 @@ impl Replicas {
     ) {
         let (slot, from) = at;
         if self.is_next_part(at, part, store) && store.apply(slot, effect).is_err() {
-            // Without room there is no transfer; the primary begins anew later.
+            // Abandon the transfer when memory runs out. The primary restarts it later.
             mark("room.transfer-refused");
             let body = Body::GaveUp { sid: part.0 };
             out.messages.push((from, Message { slot, body }));
@@ -311,7 +321,8 @@ impl Replicas {
         }
     }
 
-    /// The slot's data is complete up to `base`, with `tail` in it already.
+    /// Handles `TransferDone` and becomes a backup. The log restarts at `base` with the operations
+    /// in `tail`, which the transferred data already includes.
     pub(super) fn on_transfer_done(
         &mut self,
         at: (Slot, Member),
@@ -335,7 +346,8 @@ impl Replicas {
         out.messages.push((from, Message { slot, body }));
     }
 
-    /// Whether this is the part that is due of the transfer that fills this copy; a hole voids it.
+    /// Returns whether this is the next part of the current transfer. A gap in the part numbers
+    /// aborts the transfer.
     fn is_next_part(
         &mut self,
         (slot, from): (Slot, Member),

@@ -1,4 +1,4 @@
-//! The bytes of operations, in buffers that are used again: every write needs some, at its primary and where its copies are.
+//! Reusable buffers for encoded effects. Every write needs one on the primary and on each backup.
 
 use std::fmt;
 use std::ops::Deref;
@@ -8,14 +8,15 @@ use ringhold_types::prefetch::{prefetch, prefetch_lines};
 
 use crate::codec::{Decode, Encode, Malformed, Reader};
 
-/// Room for most operations, in bytes.
+/// Initial buffer capacity in bytes, enough for most operations.
 const LEN_USUAL: usize = 256;
-/// The longest operation whose buffer is used again, in bytes.
+/// Size in bytes of the largest effect whose buffer is reused.
 const SPARE_LEN_MAX: u32 = 2048;
-/// The most buffers that a shard keeps.
+/// Maximum number of pooled buffers per shard.
 const SPARES_MAX: usize = 64;
 
-/// What an operation does, as bytes that only the store understands: never empty. They may be a part of a frame.
+/// The encoded effect of an operation, which only the store interprets. It is never empty, and may
+/// share its buffer with the frame that it arrived in.
 #[derive(Clone)]
 pub struct EffectBytes {
     buffer: Arc<Vec<u8>>,
@@ -24,13 +25,14 @@ pub struct EffectBytes {
 }
 
 impl EffectBytes {
-    /// How many there are; their memory is not touched.
+    /// Returns the length in bytes without touching the buffer's memory.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         (self.to - self.from) as usize
     }
 
-    /// The bytes in a buffer of their own, if others share this one: who keeps them would keep all of it.
+    /// Returns the same bytes, copied if they are only part of a larger buffer. Use this before
+    /// retaining an effect, so that it does not keep a whole frame alive.
     #[must_use]
     pub fn apart(&self) -> Self {
         if self.len() == self.buffer.len() { self.clone() } else { self[..].into() }
@@ -75,7 +77,7 @@ impl fmt::Debug for EffectBytes {
 impl Encode for EffectBytes {
     #[inline]
     fn encode(&self, out: &mut Vec<u8>) {
-        // No frame is as long as four gigabytes.
+        // Frames are always shorter than 4 GiB.
         let len = u32::try_from(self.len()).unwrap_or(u32::MAX);
         out.extend_from_slice(&len.to_le_bytes());
         out.extend_from_slice(self);
@@ -94,12 +96,12 @@ impl Decode for EffectBytes {
     }
 }
 
-/// A buffer that one operation after another is written to, to become [`EffectBytes`].
+/// A reusable buffer in which an effect is encoded before it becomes [`EffectBytes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectBuffer {
-    /// Where the buffer goes; nobody else has it.
+    /// An unshared `Arc` into which `finish` moves the bytes, which saves an allocation.
     shell: Arc<Vec<u8>>,
-    /// What is written.
+    /// The bytes written so far.
     pub bytes: Vec<u8>,
 }
 
@@ -110,17 +112,17 @@ impl Default for EffectBuffer {
 }
 
 impl EffectBuffer {
-    /// A new one with room for `len` bytes.
+    /// Creates a buffer with capacity for `len` bytes.
     #[must_use]
     pub fn with_capacity(len: usize) -> Self {
         Self { shell: Arc::default(), bytes: Vec::with_capacity(len) }
     }
 
-    /// What was written.
+    /// Converts the written bytes into an effect.
     ///
     /// # Panics
     ///
-    /// When it is longer than four gigabytes: no value is, and what travels beside one is short.
+    /// Panics if they exceed 4 GiB. Values are smaller than that, and their metadata is short.
     #[inline]
     #[must_use]
     pub fn finish(mut self) -> EffectBytes {
@@ -133,13 +135,13 @@ impl EffectBuffer {
     }
 }
 
-/// Operations that are over, for the buffers of the next ones. They are looked at when they are needed: until then their memory
-/// stays with the processor that wrote them.
+/// Finished effects whose buffers can be reused. Whether a buffer is still shared is checked only
+/// when it is taken, so its cache lines stay with the CPU that last wrote them until then.
 #[derive(Debug, Default)]
 pub struct BufferPool(Vec<EffectBytes>);
 
 impl BufferPool {
-    /// An empty buffer: one of these that nobody else has, or a new one.
+    /// Returns an empty buffer, reusing a pooled one if it is no longer shared.
     #[inline]
     #[must_use]
     pub fn take(&mut self) -> EffectBuffer {
@@ -153,8 +155,9 @@ impl BufferPool {
         EffectBuffer::default()
     }
 
-    /// Has the processor fetch the buffer that is taken next, and what says where the one after it is. A lock is released only
-    /// when all that was written under it is in the cache, so a buffer that is not there is waited for.
+    /// Prefetches the next buffer to be taken and the header of the one after it. Releasing a lock
+    /// waits for all writes made under it to reach the cache, so a cache miss on the buffer would
+    /// prolong the critical section.
     #[inline]
     pub(crate) fn fetch(&self) {
         let mut next = self.0.iter().rev();
@@ -166,7 +169,7 @@ impl BufferPool {
         }
     }
 
-    /// Takes an operation that is over, unless it is a long one.
+    /// Adds a finished effect's buffer to the pool, unless the buffer is large or the pool is full.
     #[inline]
     pub fn keep(&mut self, effect: EffectBytes) {
         if self.0.len() < SPARES_MAX && effect.to <= SPARE_LEN_MAX {

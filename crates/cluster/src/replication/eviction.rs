@@ -1,4 +1,4 @@
-//! When entries may leave a slot on their own.
+//! Conditions under which a primary may expire or evict entries.
 
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Instant;
@@ -7,7 +7,8 @@ use super::{Phase, Replicas, Role};
 use crate::testing::mutants::{Rule, without};
 
 impl Replicas {
-    /// Whether this member serves `slot` and may let expire and evict in it.
+    /// Returns whether this member is serving `slot` under a valid metadata lease, and so may
+    /// remove entries from it.
     #[must_use]
     pub fn may_remove(&self, slot: Slot, now: Instant) -> bool {
         let is_serving = match self.replica(slot).role {
@@ -17,7 +18,8 @@ impl Replicas {
         is_serving && self.has_meta_lease(now)
     }
 
-    /// Whether entries of `slot` may make room for others: not while a member answers from what they are.
+    /// Returns whether entries of `slot` may be evicted. They may not while another member serves
+    /// reads under a hot-key lease on the slot.
     #[must_use]
     pub fn may_evict(&self, slot: Slot, now: Instant) -> bool {
         self.may_remove(slot, now) && !self.loans.has(slot, now)

@@ -1,8 +1,10 @@
-//! What a primary has read may be lent: for a moment another member answers the same read by itself, and the primary changes
-//! nothing in the slot (docs/design/hot-keys.md).
+//! Hot-key leases on the primary (docs/design/hot-keys.md).
 //!
-//! A loan is part of the primary's own read leases, and ends before they do. So who takes the slot over from it, and waits until these have run out
-//! ([`super::Replicas`], the fence), waits for its loans, too.
+//! A primary can lease the result of a read to another member for a short time. That member then
+//! answers the same read locally, and the primary changes nothing in the slot until the lease ends.
+//!
+//! A hot-key lease always ends before the primary's own read leases. The fence of a new primary
+//! (see [`super::Replicas`]) waits for those, so it also covers the hot-key leases.
 
 use std::collections::BTreeMap;
 
@@ -14,14 +16,16 @@ use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 use crate::timing::{DRIFT_THOUSANDTHS, HOT_KEY_LEASE_MAX};
 
-/// How long that is for the primary, and for who takes over from it.
+/// Maximum duration of a hot-key lease as measured by the primary or its successor.
 pub(super) const LENT_MAX: Duration = lent(HOT_KEY_LEASE_MAX);
-/// Who waits for the end of a loan has so long to come again before there are new ones.
+/// How long after a recalled lease ends the waiting writes have to retry before new leases are
+/// granted.
 const RECALLED: Duration = Duration::from_millis(50);
-/// While a command goes through all slots nothing is lent: for so long, since nobody says when it has ended.
+/// How long a slot walk suspends new leases. The duration is fixed because the end of a walk is not
+/// reported.
 const TOUR: Duration = Duration::from_secs(1);
 
-/// How long a loan is for who gives it, whose clock may be the faster one.
+/// Returns the duration of a lease on the grantor's clock, which may run faster than the holder's.
 const fn lent(loan: Duration) -> Duration {
     loan.saturating_add(loan.saturating_mul(2).checked_div(25).expect("it is not 0"))
 }
@@ -30,26 +34,26 @@ const _: () = assert!(
     LENT_MAX.as_micros() * 1000 >= HOT_KEY_LEASE_MAX.as_micros() * (1000 + 2 * DRIFT_THOUSANDTHS)
 );
 
-/// What a shard has lent.
+/// The hot-key leases that a shard has granted.
 #[derive(Debug, Default)]
 pub(super) struct HotKeyLeases {
-    /// The slots of which something is; few at a time.
+    /// The slots with a lease. There are few at any time.
     of: BTreeMap<Slot, Loan>,
-    /// Nothing is lent before.
+    /// No lease is granted before this time.
     suspended_until: Instant,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Loan {
     until: Instant,
-    /// So many writes wait for its end.
+    /// Number of writes that are waiting for the lease to end.
     waiting: u32,
-    /// While any does, nothing is lent before.
+    /// While writes are waiting, the lease is not renewed before this time.
     recalled_until: Instant,
 }
 
 impl HotKeyLeases {
-    /// Whether something of `slot` is lent.
+    /// Returns whether `slot` has an active lease.
     #[inline]
     pub(super) fn has(&self, slot: Slot, now: Instant) -> bool {
         !self.of.is_empty()
@@ -57,7 +61,7 @@ impl HotKeyLeases {
             && !without(Rule::Loans)
     }
 
-    /// Notes that `slot` was written to: one less waits for that.
+    /// Records a write to `slot`, which reduces the number of waiting writes by one.
     #[inline]
     pub(super) fn written(&mut self, slot: Slot) {
         if !self.of.is_empty()
@@ -67,14 +71,16 @@ impl HotKeyLeases {
         }
     }
 
-    /// Forgets those that are over.
+    /// Removes expired leases.
     pub(super) fn tick(&mut self, now: Instant) {
         self.of.retain(|_, loan| now <= loan.until.max(loan.recalled_until));
     }
 }
 
 impl Replicas {
-    /// Lends what was read of `slot` at `now`: for how long, by the clock of who asked and from when it did. `None`: it cannot be lent now.
+    /// Grants a lease on the result of a read of `slot` at `now`. Returns its duration, which the
+    /// requester counts on its own clock from when it sent the request, or `None` if no lease can
+    /// be granted now.
     pub fn lend(&mut self, slot: Slot, now: Instant) -> Option<Duration> {
         let loan_ms = self.view.map.balancing.tuning.loan_ms;
         let length = Duration::from_millis(loan_ms.into()).min(HOT_KEY_LEASE_MAX);
@@ -92,16 +98,18 @@ impl Replicas {
         Some(length)
     }
 
-    /// Lends nothing more of `slot` until all who wait for the end of its loans have written; `is_new`: the caller did not wait before.
+    /// Stops granting leases on `slot` until all waiting writes have run. `is_new` is true if the
+    /// caller's write was not already waiting.
     pub fn recall(&mut self, slot: Slot, now: Instant, is_new: bool) {
         let Some(loan) = self.loans.of.get_mut(&slot) else { return };
-        // Who was not counted, or whose place another write took, is counted again.
+        // A retried write counts again if the count is zero: it was never counted, or another write
+        // decremented the count in its place.
         loan.waiting += u32::from(is_new || loan.waiting == 0);
         loan.recalled_until = loan.until.max(now).after(RECALLED);
         mark("loan.recalled");
     }
 
-    /// Lends nothing while a command goes through all slots.
+    /// Suspends new leases while a command walks all slots.
     pub fn suspend_loans(&mut self, now: Instant) {
         self.loans.suspended_until = now.after(TOUR);
     }

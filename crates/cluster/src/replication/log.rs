@@ -1,7 +1,9 @@
-//! The order of a slot after a position: the operations that are kept, and the replies that wait for them.
+//! A slot's log: the retained operations after a base position, and the replies that wait for them
+//! to commit.
 //!
-//! Every slot is written to, and few have something on its way at a time: what those need is given to them by their shard
-//! ([`Spares`]), so that the same memory is used again while the processor still has it.
+//! Writes spread over all slots, but few slots have operations in flight at any time. Slots
+//! therefore take their log storage from a per-shard pool ([`Spares`]), which reuses memory that is
+//! still in the CPU cache.
 
 use std::collections::BTreeSet;
 
@@ -13,15 +15,15 @@ use super::queue::Queue;
 use crate::replication::effect_buffer::BufferPool;
 use crate::replication::message::{Operation, Operations, Position, Stamp};
 
-/// What an operation touches that concerns every key of the slot.
+/// The key hash of an operation that may affect any key of the slot.
 pub(super) const TOUCHES_ALL: u64 = 0;
 
-/// The most that a shard keeps to lend.
+/// Maximum number of `Pending` allocations that a shard pools.
 const SPARES_MAX: usize = 64;
-/// Who had more operations than this at a time gives nothing back: its memory is large.
+/// A `Pending` whose queues grew beyond this many entries is freed instead of pooled.
 const SPARE_COUNT_MAX: usize = 64;
 
-/// What is given.
+/// A shard's pool of reusable log storage and effect buffers.
 #[derive(Debug, Default)]
 pub(super) struct Spares {
     #[expect(clippy::vec_box, reason = "a slot is given the box")]
@@ -30,7 +32,7 @@ pub(super) struct Spares {
 }
 
 impl Spares {
-    /// Has the processor fetch what is given next.
+    /// Prefetches the allocations that will be taken next.
     #[inline]
     pub(super) fn fetch(&self) {
         if let Some(pending) = self.pendings.last() {
@@ -48,23 +50,23 @@ pub(super) struct Gated {
     pub(super) is_write: bool,
 }
 
-/// An operation, and what it touched: see [`super::Replicas::append`].
+/// A retained operation and the hash of the key that it touched (see [`super::Replicas::append`]).
 #[derive(Debug)]
 struct Kept {
     operation: Operation,
     touched: u64,
 }
 
-/// What a slot has while operations are kept.
+/// The storage of a non-empty log.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub(super) struct Pending {
     operations: Queue<Kept>,
-    /// Bytes of the operations.
+    /// Total size of the effects in bytes.
     len: usize,
-    /// The primary's clocks at the last operation.
+    /// The primary's stamp after the last operation.
     stamp: Stamp,
-    /// Replies that wait, in the order of what they wait for.
+    /// Waiting replies, sorted by gate.
     gated: Queue<Gated>,
 }
 
@@ -75,27 +77,27 @@ impl Pending {
     }
 }
 
-/// The operations after a position.
+/// The operations of a slot after a base position.
 #[derive(Debug, Default)]
 pub(super) struct SlotLog {
     base: Position,
-    /// `None`: there are none.
+    /// `None` if the log is empty.
     pending: Option<Box<Pending>>,
 }
 
 impl SlotLog {
-    /// Has the processor fetch what is under way; whether there is any.
+    /// Prefetches the log's storage. Returns false if the log is empty.
     #[inline]
     pub(super) fn fetch(&self) -> bool {
         self.pending.as_deref().inspect(|pending| pending.fetch()).is_some()
     }
 
-    /// What is before the first operation.
+    /// Returns the position just before the first retained operation.
     pub(super) fn base(&self) -> Position {
         self.base
     }
 
-    /// The last operation.
+    /// Returns the position of the last operation, or the base if the log is empty.
     #[inline]
     pub(super) fn last(&self) -> Position {
         let Some(pending) = &self.pending else { return self.base };
@@ -104,7 +106,7 @@ impl SlotLog {
         last.map_or(self.base, |last| Position { epoch: last.operation.epoch, seq })
     }
 
-    /// The operation `seq`, or the base; `None`: it is not kept.
+    /// Returns the position of `seq`, or `None` if it is neither retained nor the base.
     pub(super) fn at(&self, seq: Seq) -> Option<Position> {
         if seq == self.base.seq {
             return Some(self.base);
@@ -112,7 +114,7 @@ impl SlotLog {
         self.operation(seq).map(|operation| Position { epoch: operation.epoch, seq })
     }
 
-    /// The operation `seq`.
+    /// Returns operation `seq` if it is retained.
     pub(super) fn operation(&self, seq: Seq) -> Option<&Operation> {
         let kept = self.pending.as_ref()?.operations.get(self.index(seq)?);
         kept.map(|kept| &kept.operation)
@@ -122,7 +124,8 @@ impl SlotLog {
         usize::try_from(seq.0.checked_sub(self.base.seq.0 + 1)?).ok()
     }
 
-    /// All operations after `seq`, which is kept or the base, `len_max` bytes of effects of them but at least one.
+    /// Returns the operations after `seq`, up to `len_max` bytes of effects but at least one
+    /// operation. `seq` must be retained or be the base.
     #[inline]
     pub(super) fn after(&self, seq: Seq, len_max: usize) -> Operations {
         let Some(pending) = &self.pending else { return Operations::new() };
@@ -130,7 +133,7 @@ impl SlotLog {
         if first + 1 == pending.operations.len()
             && let Some(last) = pending.operations.back()
         {
-            // Nearly always.
+            // Fast path: there is almost always exactly one.
             return Operations::from_buf([last.operation.clone()]);
         }
         let mut len = 0;
@@ -143,7 +146,7 @@ impl SlotLog {
         within.cloned().collect()
     }
 
-    /// Takes the next operation, which touched this (see [`super::Replicas::append`]).
+    /// Appends an operation. `touched` is the hash of its key (see [`super::Replicas::append`]).
     #[inline]
     pub(super) fn push(&mut self, operation: Operation, touched: u64, spares: &mut Spares) {
         let pending = self.pending.get_or_insert_with(|| spares.pendings.pop().unwrap_or_default());
@@ -151,7 +154,8 @@ impl SlotLog {
         pending.operations.push_back(Kept { operation, touched });
     }
 
-    /// Takes an operation of another member. One that is committed, as all before it are, need not be kept.
+    /// Appends an operation received from the primary. If the log is empty and the operation is
+    /// already committed, only the base advances.
     pub(super) fn follow(&mut self, operation: &Operation, commit: Seq, spares: &mut Spares) {
         let seq = self.base.seq.next();
         if self.pending.is_none() && seq <= commit {
@@ -161,7 +165,7 @@ impl SlotLog {
         }
     }
 
-    /// Forgets the operations up to `seq`.
+    /// Discards the operations up to and including `seq`.
     pub(super) fn trim(&mut self, seq: Seq, spares: &mut Spares) {
         let Some(pending) = &mut self.pending else { return };
         while let Some(Kept { operation, .. }) =
@@ -181,7 +185,8 @@ impl SlotLog {
         }
     }
 
-    /// The last operation that touched one of `keys`; [`TOUCHES_ALL`] among them: any operation.
+    /// Returns the last operation that touched any of `keys`. If `keys` contains [`TOUCHES_ALL`],
+    /// every operation matches.
     #[inline]
     pub(super) fn last_touching(&self, keys: &[u64]) -> Option<Seq> {
         let operations = &self.pending.as_ref()?.operations;
@@ -192,43 +197,46 @@ impl SlotLog {
         Some(Seq(self.base.seq.0 + (operations.len() - later) as u64))
     }
 
-    /// Bytes of the operations.
+    /// Returns the total size of the retained effects in bytes.
     pub(super) fn len(&self) -> usize {
         self.pending.as_ref().map_or(0, |pending| pending.len)
     }
 
-    /// How many operations there are.
+    /// Returns the number of retained operations.
     pub(super) fn count(&self) -> usize {
         self.pending.as_ref().map_or(0, |pending| pending.operations.len())
     }
 
-    /// The primary's clocks at the last operation, if this member is the primary that executed it.
+    /// Returns the stamp of the last operation. It is set only on the primary that executed the
+    /// operation.
     pub(super) fn stamp(&self) -> Stamp {
         self.pending.as_ref().map_or_else(Stamp::default, |pending| pending.stamp)
     }
 
-    /// Notes the clocks at the last operation.
+    /// Records the stamp of the last operation.
     pub(super) fn set_stamp(&mut self, stamp: Stamp) {
         if let Some(pending) = &mut self.pending {
             pending.stamp = stamp;
         }
     }
 
-    /// Has a reply wait for an operation that is kept.
+    /// Queues a reply until its gate, which must be a retained operation, is committed.
     pub(super) fn wait(&mut self, reply: Gated) {
         let Some(Pending { gated, .. }) = self.pending.as_deref_mut() else {
             unreachable!("who waits for an operation waits for one that is kept")
         };
-        // A read of an old operation overtakes nothing that waits for an older one.
+        // Keep the queue sorted by gate: a read may wait for an older operation than the newest
+        // write.
         gated.insert_behind(reply, |other| other.gate <= reply.gate);
     }
 
-    /// Whether replies wait.
+    /// Returns whether any reply is waiting.
     pub(super) fn has_waiting(&self) -> bool {
         self.pending.as_ref().is_some_and(|pending| !pending.gated.is_empty())
     }
 
-    /// Whether replies that wait do so for what is not committed, leave in the order of that, and each once (A8).
+    /// Checks invariant A8: waiting replies have uncommitted gates, are sorted by gate and have
+    /// unique tickets.
     pub(super) fn is_in_order(&self, commit: Seq) -> bool {
         let Some(Pending { gated, .. }) = self.pending.as_deref() else { return true };
         let tickets: BTreeSet<Ticket> = gated.iter().map(|reply| reply.ticket).collect();
@@ -237,13 +245,13 @@ impl SlotLog {
             && tickets.len() == gated.len()
     }
 
-    /// Takes out the first reply that waits, if it is for an operation up to `commit`.
+    /// Removes and returns the first waiting reply if its gate is at most `commit`.
     pub(super) fn release(&mut self, commit: Seq) -> Option<Gated> {
         let pending = self.pending.as_mut()?;
         pending.gated.pop_front_if(|reply| reply.gate <= commit)
     }
 
-    /// Takes out a reply that waits. Whether it was there.
+    /// Removes a waiting reply. Returns whether it was found.
     pub(super) fn give_up(&mut self, ticket: Ticket) -> bool {
         let Some(pending) = &mut self.pending else { return false };
         let before = pending.gated.len();
@@ -251,7 +259,7 @@ impl SlotLog {
         pending.gated.len() < before
     }
 
-    /// Begins anew after `base`.
+    /// Empties the log and restarts it at `base`.
     pub(super) fn reset(&mut self, base: Position) {
         *self = Self { base, pending: None };
     }

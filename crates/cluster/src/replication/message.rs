@@ -1,7 +1,7 @@
-//! What a slot's primary and its backups say to each other.
+//! Messages between a slot's primary and its backups (docs/design/replication.md).
 //!
-//! A message is about one slot and travels between two members. Those that fill a copy ([`Body::fills`]) are on one ordered
-//! stream, all others about a slot on another. The names in docs/design/replication.md are in parentheses.
+//! Each message concerns one slot and travels between two members. State transfer messages
+//! ([`Body::fills`]) use one ordered stream, and all other messages use another.
 
 use ringhold_types::entry::Version;
 use ringhold_types::id::{Epoch, Generation, MapIdx, NamespaceId, Seq};
@@ -11,37 +11,37 @@ use smallvec::{SmallVec, smallvec};
 use crate::codec::{Decode, Encode, Malformed, Reader, encode_list, encoded_enum, encoded_struct};
 use crate::replication::effect_buffer::EffectBytes;
 
-/// A place in a slot's order: which operation, and in which epoch it was given its number.
+/// The position of an operation in a slot's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
-    /// The epoch of the primary that numbered it.
+    /// The epoch of the primary that executed the operation.
     pub epoch: Epoch,
-    /// Its number.
+    /// The operation's sequence number.
     pub seq: Seq,
 }
 
 encoded_struct!(Position { epoch, seq });
 
-/// An operation of a slot's order; its number follows from its place in the message.
+/// An operation in a slot's log. Its sequence number is implied by its position in the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Operation {
-    /// The epoch of the primary that numbered it.
+    /// The epoch of the primary that executed the operation.
     pub epoch: Epoch,
-    /// What it does.
+    /// The changes that the operation makes.
     pub effect: EffectBytes,
 }
 
 encoded_struct!(Operation { epoch, effect });
 
 impl Operation {
-    /// The same for who keeps it: see [`EffectBytes::apart`].
+    /// Returns a clone that does not keep the received frame alive. See [`EffectBytes::apart`].
     #[must_use]
     pub fn apart(&self) -> Self {
         Self { epoch: self.epoch, effect: self.effect.apart() }
     }
 }
 
-/// Operations that follow one another, mostly one.
+/// Consecutive operations, usually just one.
 pub type Operations = SmallVec<[Operation; 1]>;
 
 impl Encode for Operations {
@@ -57,45 +57,42 @@ impl Decode for Operations {
     }
 }
 
-/// The clocks of a slot's primary: what a successor's must not be behind.
+/// A primary's slot clock and highest version. A successor must not fall behind either.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stamp {
-    /// The slot's clock, in microseconds since 1970.
+    /// The slot clock, in microseconds since the Unix epoch.
     pub clock_us: u64,
-    /// The greatest version that an entry of the slot was given.
+    /// The highest version assigned to any entry of the slot.
     pub version: u64,
 }
 
 encoded_struct!(Stamp { clock_us, version });
 
-/// An entry of a slot as it was when it was written: no later content of its key has the same version.
+/// Identifies one version of an entry. No later value of the same key has the same version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// Its namespace.
     pub namespace: NamespaceId,
-    /// The hash of its key under the cluster's seed.
+    /// The hash of the key, computed with the cluster's seed.
     pub hash: u64,
-    /// Its stamp.
     pub version: Version,
 }
 
 encoded_struct!(Written { namespace, hash, version });
 
-/// A message about one slot.
+/// A replication message about one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// The slot.
     pub slot: Slot,
-    /// What is said.
     pub body: Body,
 }
 
-/// What the bytes of a message begin with. What every write takes has numbers of a fixed length: they are many, and cost
-/// less time so.
+/// The first byte of an encoded message. The two messages that every write causes use fixed-width
+/// integers, which are faster to encode and decode.
 mod form {
-    /// A slot and a [`Body`](super::Body).
+    /// A slot followed by any [`Body`](super::Body).
     pub(crate) const ANY: u8 = 0;
-    /// A [`Body::Replicate`](super::Body::Replicate) of one operation, in the epoch of the one before it.
+    /// A [`Body::Replicate`](super::Body::Replicate) with one operation, in the same epoch as the
+    /// previous operation.
     pub(crate) const NEXT: u8 = 1;
     /// A [`Body::Ack`](super::Body::Ack).
     pub(crate) const ACK: u8 = 2;
@@ -123,7 +120,7 @@ impl Encode for Message {
 }
 
 impl Decode for Message {
-    #[inline(always)] // Else it is written in parts and copied whole, which stalls.
+    #[inline(always)] // Avoids a stall from copying the result.
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         match u8::decode(reader)? {
             form::ANY => Ok(Self { slot: Slot::decode(reader)?, body: Body::decode(reader)? }),
@@ -146,7 +143,7 @@ impl Decode for Message {
     }
 }
 
-/// Appends a form, a slot and numbers, each of a fixed length.
+/// Appends the form byte, the slot and `numbers`, all with fixed widths.
 #[inline(always)]
 fn encode_fixed<const COUNT: usize>(
     form: u8,
@@ -163,7 +160,7 @@ fn encode_fixed<const COUNT: usize>(
     out.extend_from_slice(&bytes[..3 + 8 * COUNT]);
 }
 
-/// Takes a slot and numbers of a fixed length.
+/// Reads a slot and `COUNT` fixed-width integers.
 #[inline(always)]
 fn decode_fixed<const COUNT: usize>(
     reader: &mut Reader<'_>,
@@ -176,137 +173,138 @@ fn decode_fixed<const COUNT: usize>(
     Ok((slot.ok_or(Malformed::OutOfRange { what: "slot" })?, numbers))
 }
 
-/// What is said about a slot.
+/// The contents of a replication message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// A primary opens a session with a backup.
+    /// Opens a session from a primary to a backup.
     Sync {
         /// The primary's epoch.
         epoch: Epoch,
-        /// The generation of its data.
+        /// The generation of the primary's data.
         generation: Generation,
-        /// The session.
+        /// The session id.
         sid: u64,
-        /// The configuration it acts on.
+        /// The version of the slot configuration that the primary has applied.
         ver: MapIdx,
     },
-    /// The backup follows, and says how far its log goes.
+    /// Accepts a session and reports the end of the backup's log.
     SyncAck {
-        /// The epoch that it follows.
+        /// The epoch of the session.
         epoch: Epoch,
-        /// The session.
+        /// The session id.
         sid: u64,
-        /// Its last operation.
+        /// The backup's last operation.
         last: Position,
     },
-    /// A new primary lacks operations from this one on, which the backup has.
+    /// Requests operations that a new primary lacks from a backup with a longer log.
     Fetch {
         /// The primary's epoch.
         epoch: Epoch,
-        /// The session.
+        /// The session id.
         sid: u64,
-        /// The first it lacks.
+        /// The first missing operation.
         from: Seq,
     },
-    /// What was asked for, from there on. (`FetchResp`)
+    /// The reply to `Fetch`.
     Fetched {
         /// The primary's epoch.
         epoch: Epoch,
-        /// The session.
+        /// The session id.
         sid: u64,
-        /// The number of the first.
+        /// The sequence number of the first operation.
         from: Seq,
-        /// The operations.
         operations: Operations,
     },
-    /// Operations that follow `prev`. (`Repl`)
+    /// Carries the operations after `prev` to a backup.
     Replicate {
         /// The primary's epoch.
         epoch: Epoch,
-        /// The session.
+        /// The session id.
         sid: u64,
-        /// What is before the first.
+        /// The position just before the first operation.
         prev: Position,
-        /// The operations; none: only the commit is told.
+        /// Empty if the message only announces the commit.
         operations: Operations,
-        /// Every in-sync member has everything up to here.
+        /// The last operation that every in-sync member has.
         commit: Seq,
-        /// The primary's clocks.
+        /// The primary's slot clock and highest version.
         stamp: Stamp,
     },
-    /// The backup has everything up to here.
+    /// Acknowledges all operations up to `seq`.
     Ack {
-        /// The epoch that it follows.
+        /// The epoch of the session.
         epoch: Epoch,
-        /// The session.
+        /// The session id.
         sid: u64,
-        /// Its last operation.
+        /// The backup's last operation.
         seq: Seq,
     },
-    /// Operations are missing between what the backup has and what it was sent.
+    /// Reports that operations are missing between the backup's log and a `Replicate` that it
+    /// received.
     Gap {
-        /// The epoch that it follows.
+        /// The epoch of the session.
         epoch: Epoch,
-        /// The session.
+        /// The session id.
         sid: u64,
-        /// Its last operation.
+        /// The backup's last operation.
         last: Seq,
     },
-    /// The sender has promised a later epoch.
+    /// Rejects a message because the sender has promised a higher epoch.
     Stale {
-        /// The latest epoch that it promised.
+        /// The highest epoch that the sender has promised.
         promised: Epoch,
     },
-    /// The slot's data follows; what the receiver has of it is void. (`XferStart`)
+    /// Starts a state transfer. The receiver discards its data for the slot.
     TransferStart {
         /// The primary's epoch.
         epoch: Epoch,
-        /// The generation of its data.
+        /// The generation of the primary's data.
         generation: Generation,
-        /// The session.
+        /// The session id.
         sid: u64,
-        /// The configuration it acts on.
+        /// The version of the slot configuration that the primary has applied.
         ver: MapIdx,
-        /// The stint that this transfer fills.
+        /// The id under which the map lists the receiver as a transfer target.
         transfer_id: MapIdx,
     },
-    /// A part of the data as it is at this moment. (`XferEntry`, `XferOp`)
+    /// Carries part of the slot's current data.
     TransferPart {
-        /// The session.
+        /// The session id.
         sid: u64,
-        /// 1, 2, 3 …: a hole voids the transfer.
+        /// The part number, counting from 1. A gap aborts the transfer.
         number: u64,
-        /// Some entries, or an operation that came in meanwhile.
+        /// A batch of entries, or an operation that was executed during the transfer.
         effect: EffectBytes,
     },
-    /// The data is complete up to `base`; these are the operations after it. (`XferDone`)
+    /// Ends a state transfer and supplies the receiver's initial log.
     TransferDone {
-        /// The session.
+        /// The session id.
         sid: u64,
-        /// The number after the last part's.
+        /// The number of the last part plus one.
         number: u64,
-        /// The primary's commit.
+        /// The primary's commit position.
         base: Position,
-        /// All operations after it, which the data has in it already.
+        /// All operations after `base`. The transferred data already includes their effects.
         tail: Operations,
-        /// The primary's clocks.
+        /// The primary's slot clock and highest version.
         stamp: Stamp,
     },
-    /// The backup has no room for further operations of this slot.
+    /// Reports that the backup has no memory for further operations on this slot.
     GaveUp {
-        /// The session.
+        /// The session id.
         sid: u64,
     },
-    /// The sender's memory is full, and others' entries have more than their part of it: the primary is asked to evict those
-    /// of these that nobody uses.
+    /// Asks the primary to evict those of the listed entries that are not hot. A backup sends this
+    /// when its memory is full and backup data takes more than its share.
     Room {
-        /// The entries.
+        /// The candidates for eviction.
         entries: Vec<Written>,
     },
 }
 
 impl Body {
-    /// Whether it fills a copy: there are many of these, and nothing else has to wait for them.
+    /// Returns whether this is a state transfer message. Transfers are bulky and use their own
+    /// stream, so that other messages never wait behind them.
     #[must_use]
     pub const fn fills(&self) -> bool {
         matches!(
@@ -315,7 +313,8 @@ impl Body {
         )
     }
 
-    /// The first thing that the receiver is to do to its copy.
+    /// Returns the first effect that the receiver will apply, if the message is a `TransferPart` or
+    /// a `Replicate`.
     #[must_use]
     pub fn effect(&self) -> Option<&EffectBytes> {
         if let Self::TransferPart { effect, .. } = self {

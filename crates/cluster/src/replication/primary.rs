@@ -1,4 +1,5 @@
-//! A slot's primary: how it becomes one, executes, commits, and stops (sections 6.1 to 6.4 and 7).
+//! The primary side of replication: promotion, appending and committing operations, and stepping
+//! down (docs/design/replication.md, sections 6.1 to 6.4 and 7).
 
 use std::sync::Arc;
 
@@ -19,11 +20,12 @@ use crate::replication::message::{Body, Message, Operation, Operations, Position
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 
-/// The most bytes of operations that one message carries; a single longer one goes alone.
+/// Maximum bytes of operations in one message. A single larger operation is sent alone.
 const MESSAGE_LEN_MAX: usize = 256 << 10;
 
 impl Replicas {
-    /// Acts on a changed configuration of `slot`: in the map that was acted on before it was `old`.
+    /// Applies the new configuration of `slot`. `old` is its configuration in the previously
+    /// applied map.
     pub(super) fn configure(
         &mut self,
         now: Instant,
@@ -47,7 +49,8 @@ impl Replicas {
         let is_in_sync = config.isr.contains(&me);
         if self.replica(slot).is_void {
             let is_reset = config.generation != self.replica(slot).generation;
-            // Who has promised an epoch does not become its primary. A void copy may only where the slot begins anew with it.
+            // Promising the epoch keeps this member from becoming its primary. An invalid replica
+            // may become primary only when the slot is reset to it.
             if !(is_in_sync && is_reset) {
                 self.promise(slot, config.epoch);
             }
@@ -66,7 +69,8 @@ impl Replicas {
         }
     }
 
-    /// What was granted to primaries before this epoch must run out before this member serves (section 7.1).
+    /// Extends the fence so that leases granted to earlier primaries expire before this member
+    /// serves (section 7.1).
     fn raise_fence(&mut self, now: Instant, slot: Slot, (old, config): (&SlotConfig, &SlotConfig)) {
         let leases = &self.view.leases;
         let is_one_step = config.epoch == old.epoch.next();
@@ -75,7 +79,7 @@ impl Replicas {
             _ if !is_one_step => (leases.granted_until_max(), "fence.steps-unseen"),
             _ if config.is_clean => (Instant(0), "fence.clean"),
             Some(primary) if !is_proven => (leases.granted_until(primary.node), "fence.granted"),
-            // What it lent may outlive it for a moment.
+            // Hot-key leases can briefly outlive the primary that granted them.
             _ => (now.after(LENT_MAX), "fence.proven-dead"),
         };
         if config.primary == Some(self.view.me) {
@@ -100,7 +104,7 @@ impl Replicas {
             self.replica_mut(slot).generation = config.generation;
             store.clear(slot);
         } else if self.replica(slot).role != Role::Backup {
-            // A5: the map says that this member holds everything, and it does not.
+            // A5: the map lists this member as in sync, but it does not hold the data.
             self.promise(slot, config.epoch);
             return self.void(slot, "A5", store, out);
         }
@@ -116,7 +120,8 @@ impl Replicas {
         self.advance(now, slot, store, out);
     }
 
-    /// The slots that [`Replicas::may_read`] lets be read at `now`. It looks at all, which takes some tenths of a millisecond for those of a node.
+    /// Returns the slots for which [`Replicas::may_read`] succeeds at `now`. Scans every slot,
+    /// which takes a few tenths of a millisecond for a whole node.
     pub fn readable(&self, now: Instant) -> impl Iterator<Item = Slot> {
         let roles = self.slots.iter().map(|replica| replica.role).enumerate();
         let serving = roles.filter(|(_, role)| *role == Role::Primary(Phase::Serving));
@@ -150,7 +155,8 @@ impl Replicas {
                     follower.transfer_id == transfer_id || without(Rule::Stints)
                 })
         });
-        // One follower is kept in place again; in the memory that two have needed it would be a cache miss for each write.
+        // Move a single remaining follower back to inline storage. Leaving it on the heap would
+        // cost a cache miss per write.
         primary.followers.shrink_to_fit();
         if let Role::Primary(Phase::Quiesce(to)) = replica.role
             && !config.isr.contains(&to)
@@ -163,7 +169,8 @@ impl Replicas {
         self.try_commit(slot, out);
     }
 
-    /// Gives up being primary: what was executed and not acknowledged is in doubt, what was not executed goes elsewhere.
+    /// Stops acting as primary. Unacknowledged writes are released as in doubt, and requests
+    /// without effect are rerouted.
     pub(super) fn step_down(&mut self, slot: Slot, out: &mut Outbox) {
         let replica = self.replica_mut(slot);
         if replica.primary.take().is_none() {
@@ -179,7 +186,8 @@ impl Replicas {
         out.events.push(Event::Deposed { slot });
     }
 
-    /// Goes from the fence to the making equal of logs, and from there to serving, as far as it is due.
+    /// Advances a new primary from `Fence` to `Sync` and then to `Serving`, as far as their
+    /// conditions are met.
     pub(super) fn advance(
         &mut self,
         now: Instant,
@@ -245,8 +253,8 @@ impl Replicas {
         out.messages.push((member, Message { slot, body }));
     }
 
-    /// Whether another member has, or is being given, a copy of `slot` from this primary. While nobody is, there is
-    /// nobody to tell what was executed, and nothing has to be appended.
+    /// Returns whether this primary has a backup or a transfer target for `slot`. Without either,
+    /// executed operations need not be appended.
     #[must_use]
     pub fn is_followed(&self, slot: Slot) -> bool {
         let replica = self.replica(slot);
@@ -256,12 +264,12 @@ impl Replicas {
             || replica.needs != Needs::Nobody
     }
 
-    /// Takes an operation that was executed and applied to the store into the slot's order; it is sent with the next
-    /// [`Replicas::flush`].
+    /// Appends an operation that the primary has executed and applied to the store. The next
+    /// [`Replicas::flush`] sends it.
     ///
     /// # Panics
     ///
-    /// Unless this member is the slot's primary: nobody else executes.
+    /// Panics if this member is not the slot's primary.
     pub fn append(&mut self, slot: Slot, executed: Executed, out: &mut Outbox) -> Seq {
         let tail = self.tail_of(slot);
         let (replica, spares) = self.replica_with_spares(slot);
@@ -279,7 +287,7 @@ impl Replicas {
         replica.tail.set_stamp(executed.stamp);
         spares.fetch();
         if is_alone {
-            // Nobody else has to have it: who is only being filled is not waited for.
+            // No member is required, so commit at once. Transfer targets are not waited for.
             replica.commit = seq;
             replica.trim(spares);
         }
@@ -295,7 +303,7 @@ impl Replicas {
         seq
     }
 
-    /// Sends what was appended since the last call: once for all that a batch of requests did.
+    /// Sends the operations appended since the last call. Call this once per batch of requests.
     #[inline]
     pub fn flush(&mut self, now: Instant, out: &mut Outbox) {
         while let Some(idx) = self.unsent.pop() {
@@ -304,8 +312,10 @@ impl Replicas {
         }
     }
 
-    /// What a reply about `keys` (hashes as in [`Replicas::append`]; 0 among them: about the whole slot) has to wait
-    /// for: the last operation on one of them that is not committed. `None`: it may leave.
+    /// Returns the operation that a reply about `keys` must wait for: the last uncommitted one on
+    /// any of them. `None` means that the reply can be sent now.
+    ///
+    /// `keys` are hashes as in [`Replicas::append`], and 0 stands for the whole slot.
     #[inline]
     #[must_use]
     pub fn gate(&self, slot: Slot, keys: &[u64]) -> Option<Seq> {
@@ -316,8 +326,8 @@ impl Replicas {
         replica.tail.last_touching(keys).filter(|&seq| seq > replica.commit)
     }
 
-    /// Has a reply wait until `gate` is committed; how it leaves is told by [`Event::Release`]. A gate that is committed
-    /// releases it at once.
+    /// Queues a reply until `gate` is committed. [`Event::Release`] reports the outcome,
+    /// immediately if `gate` is already committed.
     pub fn wait(
         &mut self,
         slot: Slot,
@@ -334,7 +344,8 @@ impl Replicas {
                 replica.tail.wait(Gated { gate, ticket, is_write });
                 self.agenda.await_answer(self.index(slot));
             }
-            // It has stepped down since the gate was read: what is committed by now may be another's.
+            // This member has stepped down since the gate was read, so the operation committed at
+            // that position may be another primary's.
             Some(_) | None => {
                 let release = when_deposed(is_write);
                 out.events.push(Event::Release { ticket, release });
@@ -342,12 +353,12 @@ impl Replicas {
         }
     }
 
-    /// Takes a reply that waits out of the queue: its time is over. Whether it was there.
+    /// Removes a waiting reply that has timed out. Returns whether it was still queued.
     pub fn give_up(&mut self, slot: Slot, ticket: Ticket) -> bool {
         self.replica_mut(slot).tail.give_up(ticket)
     }
 
-    /// Sends each follower that has answered what it was not sent yet.
+    /// Sends each synced follower the operations that it has not been sent yet.
     pub(super) fn send_operations(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         let replica = self.replica_mut(slot);
         let (epoch, last) = (replica.promised, replica.tail.last().seq);
@@ -358,12 +369,14 @@ impl Replicas {
                 let Some(prev) = replica.tail.at(before) else { break };
                 let operations = replica.tail.after(before, MESSAGE_LEN_MAX);
                 follower.next = Seq(follower.next.0 + operations.len() as u64);
-                // Once the only one that has to have them has them, they are committed: it need not be told so again.
+                // Operations are committed as soon as the only required backup has them. Saying so
+                // in this message saves a separate commit message.
                 let is_sole = replica.needs == Needs::One(follower.member);
                 let commit = if is_sole { follower.next.before() } else { replica.commit };
                 follower.told = commit;
                 if follower.matched >= before {
-                    // What is older and not acknowledged keeps its time.
+                    // Restart the retransmission timer only if no older operation is
+                    // unacknowledged.
                     follower.sent_at = now;
                 }
                 if follower.timed.is_none() {
@@ -377,7 +390,8 @@ impl Replicas {
         }
     }
 
-    /// Moves the commit as far as every required member is, and lets go the replies that waited for it.
+    /// Advances the commit to the last operation that every required member has, and releases the
+    /// replies that waited for it.
     pub(super) fn try_commit(&mut self, slot: Slot, out: &mut Outbox) {
         let by_map = match self.replica(slot).needs {
             Needs::ByMap => self.required(slot),
@@ -410,7 +424,7 @@ impl Replicas {
         }
     }
 
-    /// A backup follows, and says how far its log goes.
+    /// Handles `SyncAck`, in which a backup accepts the session and reports the end of its log.
     pub(super) fn on_sync_ack(
         &mut self,
         now: Instant,
@@ -451,7 +465,7 @@ impl Replicas {
         self.advance(now, slot, store, out);
     }
 
-    /// A backup sends what this new primary lacked.
+    /// Handles `Fetched`, which carries operations that this new primary lacked.
     pub(super) fn on_fetched(
         &mut self,
         now: Instant,
@@ -472,7 +486,7 @@ impl Replicas {
             let (replica, spares) = self.replica_with_spares(slot);
             match store.apply(slot, &operation.effect) {
                 Ok(()) => replica.tail.push(operation.apart(), TOUCHES_ALL, spares),
-                // Asked for again with the next tick, when there may be room.
+                // The rest is fetched again later, when memory may be available.
                 Err(Refused::NoRoom) => break,
                 Err(Refused::Malformed) => return self.void(slot, "A1", store, out),
             }
@@ -481,7 +495,7 @@ impl Replicas {
         self.send_sync(slot, (from, sid), out);
     }
 
-    /// A backup has everything up to `seq`.
+    /// Handles `Ack`: the backup has every operation up to `seq`.
     pub(super) fn on_ack(
         &mut self,
         now: Instant,
@@ -498,7 +512,7 @@ impl Replicas {
         let Some(follower) = replica.follower(from, sid) else { return };
         let is_first = !follower.is_synced && follower.transfer_id != MapIdx(0);
         if is_first {
-            // It was filled, and follows from here on.
+            // The member has finished its state transfer and receives `Replicate` from now on.
             follower.is_synced = true;
             follower.next = seq.min(last).next();
         }
@@ -509,12 +523,12 @@ impl Replicas {
         let mut took = None;
         if let Some((_, at)) = follower.timed.filter(|(seq, _)| *seq <= follower.matched) {
             took = Some(now.since(at));
-            // What was sent since is timed together, from now on.
+            // Start the next latency sample, which covers everything sent since the last one began.
             follower.timed = (follower.matched < last).then_some((last, now));
             follower.owes_since = at;
         }
         if follower.matched < last {
-            // What is on its way has its time from here on.
+            // Restart the retransmission timer for the operations still in flight.
             follower.sent_at = now;
         }
         if let Some(took) = took {
@@ -533,7 +547,7 @@ impl Replicas {
         }
     }
 
-    /// A backup lacks something before what it was sent.
+    /// Handles `Gap` by resending the operations that the backup is missing.
     pub(super) fn on_gap(
         &mut self,
         now: Instant,
@@ -553,7 +567,7 @@ impl Replicas {
         self.send_operations(now, slot, out);
     }
 
-    /// Another member has promised a later epoch.
+    /// Handles `Stale` by stepping down if another member has promised a higher epoch.
     pub(super) fn on_stale(
         &mut self,
         slot: Slot,
@@ -567,14 +581,15 @@ impl Replicas {
         }
     }
 
-    /// A backup has no room for more, and is removed as planned; or one that is being filled has none, and waits.
+    /// Handles `GaveUp` from a member that is out of memory. A backup is scheduled for a planned
+    /// removal, and a transfer is restarted after a delay.
     pub(super) fn on_gave_up(&mut self, now: Instant, (slot, from): (Slot, Member), sid: u64) {
         let is_listed = self.view.map.slot(slot).isr.contains(&from);
         let replica = self.replica_mut(slot);
         let is_follower = replica.follower(from, sid).is_some();
         let Some(primary) = &mut replica.primary else { return };
         if is_follower && !is_listed && !primary.pending_add.contains(&from) {
-            // It was being filled, and will be anew.
+            // The member is still a transfer target, and its transfer will restart.
             return;
         }
         if !is_follower {
@@ -589,7 +604,8 @@ impl Replicas {
         }
     }
 
-    /// Takes what the metadata leader wants of `slot` in the configuration `ver`.
+    /// Records a migration step that the metadata leader requests for `slot`. Ignores it unless the
+    /// slot's configuration still has version `ver`.
     pub fn want(&mut self, slot: Slot, ver: MapIdx, want: Want) {
         if self.view.map.slot(slot).ver != ver {
             return;
@@ -600,7 +616,7 @@ impl Replicas {
         }
     }
 
-    /// Does what time brings for a slot that this member is primary of.
+    /// Runs the timed work of a slot of which this member is the primary.
     pub(super) fn tick_primary(
         &mut self,
         now: Instant,
@@ -626,7 +642,8 @@ impl Replicas {
         }
     }
 
-    /// What no primary may do: goes on without a backup that is silent, before the map says that it may.
+    /// Deliberately unsafe, for the `SuspectCounts` mutant only: commits without an unresponsive
+    /// backup before the map has removed it.
     #[cold]
     fn forget_suspects(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         let leases = Arc::clone(&self.view.leases);
@@ -639,7 +656,7 @@ impl Replicas {
         self.try_commit(slot, out);
     }
 
-    /// Opens sessions that are missing, and asks those that have not answered once more.
+    /// Opens missing sessions and repeats `Sync` to members that have not replied.
     fn ask_again(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         for member in self.required(slot) {
             let Some(primary) = &mut self.replica_mut(slot).primary else { return };
@@ -657,7 +674,8 @@ impl Replicas {
         }
     }
 
-    /// Sends again what was not answered, and tells the commit to those who have everything and do not know it.
+    /// Retransmits unacknowledged operations, and announces the commit to up-to-date followers that
+    /// have not received it.
     fn send_again(&mut self, now: Instant, slot: Slot, store: &impl SlotStore, out: &mut Outbox) {
         let replica = self.replica_mut(slot);
         let (epoch, commit, last) = (replica.promised, replica.commit, replica.tail.last());
@@ -690,7 +708,7 @@ impl Replicas {
         }
     }
 
-    /// Stops executing, when the metadata leader wants a successor that is in sync.
+    /// Stops serving if the metadata leader has requested a handover to an in-sync member.
     fn begin_quiesce(&mut self, slot: Slot) {
         let config = self.view.map.slot(slot);
         let ver = config.ver;
@@ -705,7 +723,7 @@ impl Replicas {
         }
     }
 
-    /// Whether the next tick has something to do.
+    /// Returns whether the primary of `slot` has work left for a later tick.
     pub(super) fn has_work(&self, slot: Slot) -> bool {
         let replica = self.replica(slot);
         let Some(primary) = &replica.primary else { return false };
@@ -724,7 +742,7 @@ impl Replicas {
     }
 }
 
-/// How a reply leaves that waited for a commit when its member ceases to be the primary.
+/// Returns the outcome of a reply that was waiting for a commit when its primary stepped down.
 fn when_deposed(is_write: bool) -> Release {
     if is_write && !without(Rule::InDoubt) { Release::InDoubt } else { Release::NotExecuted }
 }
