@@ -126,7 +126,7 @@ impl EffectBuffer {
     #[inline]
     #[must_use]
     pub fn finish(mut self) -> EffectBytes {
-        let to = u32::try_from(self.bytes.len()).expect("an operation is shorter than that");
+        let to = u32::try_from(self.bytes.len()).expect("an effect is shorter than 4 GiB");
         match Arc::get_mut(&mut self.shell) {
             Some(place) => *place = self.bytes,
             None => self.shell = Arc::new(self.bytes),
@@ -191,13 +191,13 @@ mod tests {
         let frame = Arc::new(frame);
         let mut reader = Reader::of_buffer(&frame, 0..frame.len());
         let [first, second] =
-            [(); 2].map(|()| EffectBytes::decode(&mut reader).expect("it is whole"));
+            [(); 2].map(|()| EffectBytes::decode(&mut reader).expect("the frame is complete"));
         assert!(reader.is_empty());
         assert_eq!((&first[..], &second[..]), (&b"first"[..], &b"second"[..]));
         assert_eq!(Arc::strong_count(&frame), 3);
         let kept = second.apart();
         drop((first, second));
-        assert_eq!(Arc::strong_count(&frame), 1, "a frame goes with its last operation");
+        assert_eq!(Arc::strong_count(&frame), 1, "the frame is released with its last effect");
         assert_eq!(&kept[..], b"second");
     }
 
@@ -214,7 +214,7 @@ mod tests {
         let place = first.as_ptr();
         pool.keep(first);
         let second = write(&mut pool, 2);
-        assert_ne!(second.as_ptr(), place, "somebody has it");
+        assert_ne!(second.as_ptr(), place, "a shared buffer is not reused");
         pool.keep(other);
         let again = write(&mut pool, 3);
         assert_eq!((again.as_ptr(), &again[..]), (place, &[3][..]));

@@ -27,7 +27,7 @@ const TOUR: Duration = Duration::from_secs(1);
 
 /// Returns the duration of a lease on the grantor's clock, which may run faster than the holder's.
 const fn lent(loan: Duration) -> Duration {
-    loan.saturating_add(loan.saturating_mul(2).checked_div(25).expect("it is not 0"))
+    loan.saturating_add(loan.saturating_mul(2).checked_div(25).expect("the divisor is not zero"))
 }
 
 const _: () = assert!(

@@ -26,7 +26,7 @@ const SPARE_COUNT_MAX: usize = 64;
 /// A shard's pool of reusable log storage and effect buffers.
 #[derive(Debug, Default)]
 pub(super) struct Spares {
-    #[expect(clippy::vec_box, reason = "a slot is given the box")]
+    #[expect(clippy::vec_box, reason = "the box itself is moved into a slot's log")]
     pendings: Vec<Box<Pending>>,
     pub(super) buffers: BufferPool,
 }
@@ -223,7 +223,7 @@ impl SlotLog {
     /// Queues a reply until its gate, which must be a retained operation, is committed.
     pub(super) fn wait(&mut self, reply: Gated) {
         let Some(Pending { gated, .. }) = self.pending.as_deref_mut() else {
-            unreachable!("who waits for an operation waits for one that is kept")
+            unreachable!("a reply waits only for a retained operation")
         };
         // Keep the queue sorted by gate: a read may wait for an older operation than the newest
         // write.

@@ -138,7 +138,7 @@ impl Decode for Message {
                 let (slot, [epoch, sid, seq]) = decode_fixed(reader)?;
                 Ok(Self { slot, body: Body::Ack { epoch: Epoch(epoch), sid, seq: Seq(seq) } })
             }
-            tag => Err(Malformed::Unknown { what: "form of a message", tag }),
+            tag => Err(Malformed::Unknown { what: "message form", tag }),
         }
     }
 }
@@ -366,7 +366,7 @@ mod tests {
             (Body::GaveUp { sid: 2 }, form::ANY),
         ];
         for (body, form) in bodies {
-            let message = Message { slot: Slot::new(16_383).expect("the last slot"), body };
+            let message = Message { slot: Slot::new(16_383).expect("16383 is the last valid slot"), body };
             let bytes = message.to_bytes();
             assert_eq!((Message::from_bytes(&bytes), bytes[0]), (Ok(message), form));
             for len in 0..bytes.len() {
@@ -375,7 +375,7 @@ mod tests {
         }
         let outside = [&[form::ACK, 0, 0x40][..], &[0; 24]].concat();
         assert_eq!(Message::from_bytes(&outside), Err(Malformed::OutOfRange { what: "slot" }));
-        let unknown = Malformed::Unknown { what: "form of a message", tag: 3 };
+        let unknown = Malformed::Unknown { what: "message form", tag: 3 };
         assert_eq!(Message::from_bytes(&[3]), Err(unknown));
     }
 }

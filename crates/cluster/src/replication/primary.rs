@@ -275,7 +275,7 @@ impl Replicas {
         let (replica, spares) = self.replica_with_spares(slot);
         let epoch = replica.promised;
         let effect = executed.effect;
-        let primary = replica.primary.as_mut().expect("only a primary executes");
+        let primary = replica.primary.as_mut().expect("only a primary appends operations");
         let is_alone = replica.needs == Needs::Nobody;
         if primary.is_changing {
             primary.send_to_filling(slot, &effect, out);
