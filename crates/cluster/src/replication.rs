@@ -166,19 +166,24 @@ pub enum Release {
 pub enum Event {
     /// A waiting reply can be sent.
     Release {
+        /// The ticket that was passed to [`Replicas::wait`].
         ticket: Ticket,
+        /// The outcome to report to the client.
         release: Release,
     },
     /// Held requests can be retried.
     Ready {
+        /// The slot that became ready or freed log space.
         slot: Slot,
     },
     /// This member is no longer the primary, so held requests must be rerouted.
     Deposed {
+        /// The slot for which this member stepped down.
         slot: Slot,
     },
     /// An invariant check failed, and this replica is now invalid.
     Void {
+        /// The slot whose replica was discarded.
         slot: Slot,
         /// The failed check, A1 to A7 in section 16 of docs/design/replication.md.
         check: &'static str,

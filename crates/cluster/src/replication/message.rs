@@ -71,9 +71,11 @@ encoded_struct!(Stamp { clock_us, version });
 /// Identifies one version of an entry. No later value of the same key has the same version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Written {
+    /// The namespace that contains the entry.
     pub namespace: NamespaceId,
     /// The hash of the key, computed with the cluster's seed.
     pub hash: u64,
+    /// The version that the primary assigned to the entry's value.
     pub version: Version,
 }
 
@@ -82,7 +84,9 @@ encoded_struct!(Written { namespace, hash, version });
 /// A replication message about one slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
+    /// The slot that the message concerns.
     pub slot: Slot,
+    /// The message type and its fields.
     pub body: Body,
 }
 
@@ -213,6 +217,7 @@ pub enum Body {
         sid: u64,
         /// The sequence number of the first operation.
         from: Seq,
+        /// Consecutive operations from the backup's log.
         operations: Operations,
     },
     /// Carries the operations after `prev` to a backup.
