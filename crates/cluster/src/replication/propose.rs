@@ -1,4 +1,5 @@
-//! What the slots of a shard ask of the metadata: additions, removals, hand-overs, resignations (sections 8.2, 9 and 10).
+//! The map changes that a shard proposes for its slots: additions, removals, handovers and
+//! resignations (docs/design/replication.md, sections 8.2, 9 and 10).
 
 use std::sync::Arc;
 
@@ -10,11 +11,12 @@ use super::replica::{Follower, Phase, Role};
 use super::{Additions, Proposal, Proposals, Replicas, Want};
 use crate::testing::coverage::mark;
 
-/// So many copies of a slot are left at least when one is let go for being slow.
+/// Minimum number of in-sync replicas that must remain after a slow backup is removed.
 const COPIES_WITHOUT_SLOW: usize = 2;
 
 impl Replicas {
-    /// What is asked of the metadata now, added to `proposals`; each is decided on this view's map.
+    /// Adds the shard's current proposals to `proposals`. All of them are based on the map of the
+    /// current view.
     pub fn propose(&mut self, now: Instant, additions: Additions, proposals: &mut Proposals) {
         if additions == Additions::Proposed {
             self.agenda.end_gathering();
@@ -26,7 +28,7 @@ impl Replicas {
             if !self.may_propose(slot) {
                 self.agenda.proposing.remove(idx);
             } else if self.loans.has(slot, now) {
-                // A successor, or a new copy, would know nothing of what is lent.
+                // Let hot-key leases expire first: a new primary or replica would not know of them.
                 self.recall(slot, now, false);
             } else if self.replica(slot).is_void {
                 proposals.entry(Proposal::Resign).or_default().insert(slot);
@@ -36,7 +38,8 @@ impl Replicas {
         }
     }
 
-    /// Whether `slot` is in a state to ask something of the metadata; [`Replicas::wake`] follows each change to one.
+    /// Returns whether `slot` may have something to propose. Every transition into such a state
+    /// calls [`Replicas::wake`].
     pub(super) fn may_propose(&self, slot: Slot) -> bool {
         let replica = self.replica(slot);
         if replica.is_void {
@@ -56,7 +59,7 @@ impl Replicas {
             || self.paces.has_slow() && replica.tail.has_waiting()
     }
 
-    /// Adds what the primary of `slot` asks of the metadata.
+    /// Adds the proposals for a slot of which this member is the primary.
     fn propose_of_primary(
         &mut self,
         now: Instant,
@@ -93,7 +96,8 @@ impl Replicas {
             && ver == config.ver
             && config.isr.contains(&victim)
             && victim != self.view.me
-            // Where fewer nodes than that take data, who leaves is not kept for the number's sake.
+            // With fewer data nodes than configured replicas, do not keep a draining node just to
+            // reach the replica count.
             && config.isr.len() > replicas.min(map.takers().max(1))
         {
             mark("removal.planned");
@@ -112,7 +116,8 @@ impl Replicas {
             .map(|follower| (follower.member, follower.transfer_id))
             .collect();
         let pending = primary.pending_add.clone();
-        // Proposed once, it is required until the configuration changes, whether it has everything again or not.
+        // A proposed member stays required until the configuration changes, so repeat its proposal
+        // even if it has fallen behind.
         let again = config.filling.iter().filter(|filling| pending.contains(&filling.member));
         let again: Vec<_> = again.map(|filling| (filling.member, filling.transfer_id)).collect();
         let Some(primary) = &mut self.replica_mut(slot).primary else { return };
@@ -120,7 +125,8 @@ impl Replicas {
             if !primary.pending_add.contains(&who) && primary.pending_add.try_push(who).is_err() {
                 continue;
             }
-            // Who has given up holds up writes until it was added, and can be removed.
+            // Do not defer a member that gave up: it blocks writes until it has been added and can
+            // then be removed.
             if additions == Additions::Proposed || primary.gave_up.contains(&who) {
                 proposals
                     .entry(Proposal::Add { who, transfer_id: stint })

@@ -1,14 +1,14 @@
-//! A queue that holds its first item itself. A slot nearly always has one operation under way or none, and memory elsewhere would
-//! be a cache miss more for each write.
+//! A queue that stores its first item inline. A slot almost always has at most one operation in
+//! flight, and heap storage would add a cache miss to every write.
 //!
-//! Invariant: without a first item there is no other.
+//! Invariant: if `first` is `None`, `rest` is empty.
 
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
 
-/// Items in their order.
+/// A FIFO queue whose first item needs no allocation.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     first: Option<T>,
@@ -30,7 +30,7 @@ impl<T> Queue<T> {
         self.first.is_none()
     }
 
-    /// For how many items it has allocated memory.
+    /// Returns the number of items for which heap memory is allocated.
     pub(super) fn capacity(&self) -> usize {
         self.rest.capacity()
     }
@@ -58,7 +58,8 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Puts `item` behind the items of which `is_before` holds; they are the first ones.
+    /// Inserts `item` after the items that satisfy `is_before`, which must form a prefix of the
+    /// queue.
     #[inline]
     pub(super) fn insert_behind(&mut self, item: T, is_before: impl Fn(&T) -> bool) {
         match &mut self.first {

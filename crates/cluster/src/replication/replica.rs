@@ -1,4 +1,4 @@
-//! The state of one copy of a slot.
+//! The state of one replica of a slot.
 
 use arrayvec::ArrayVec;
 use ringhold_types::id::{Epoch, Generation, MapIdx, Member, Seq};
@@ -15,137 +15,143 @@ const _: () = assert!(std::mem::offset_of!(Replica, sid) <= 64, "one line");
 const _: () = assert!(std::mem::offset_of!(Replica, auth_ver) <= 128, "two lines");
 const _: () = assert!(std::mem::offset_of!(Primary, transfers) <= 128, "two lines");
 
-/// What a member is to a slot.
+/// A member's role for a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// Nothing; it has no data of it.
+    /// The member holds no data for the slot.
     #[default]
     Idle,
-    /// It is being given the slot's data.
+    /// The member is receiving the slot's data in a state transfer.
     Filling,
-    /// It follows the primary; whether it may take over is said by the map.
+    /// The member follows the primary. It may take over only if the map lists it as in sync.
     Backup,
-    /// It orders the slot's operations, in some phase.
+    /// The member executes and orders the slot's operations.
     Primary(Phase),
 }
 
-/// How far a primary is.
+/// The phase of a primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// What was granted to earlier primaries has not run out.
+    /// Waiting for the leases granted to earlier primaries to expire.
     Fence,
-    /// The logs of the in-sync members are made equal.
+    /// Aligning the logs of the in-sync members.
     Sync,
-    /// Requests are executed.
+    /// Executing requests.
     Serving,
-    /// No new request is executed, so that this successor can be named.
+    /// Holding new requests in order to hand the slot over to the given member.
     Quiesce(Member),
 }
 
-/// One copy of a slot. What a read needs comes first, in one line of memory, and what a write needs in the next: there are thousands, and memory is slow.
+/// One replica of a slot. A node has thousands, so the layout minimizes cache misses: the fields
+/// that a read needs fill the first cache line, and those that a write needs fill the second.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
 pub(super) struct Replica {
     pub(super) role: Role,
-    /// Whose acknowledgements a primary needs: what follows from the map and from `pending_add`.
+    /// A primary's required set, cached from the map and `pending_add`.
     pub(super) needs: Needs,
-    /// A check failed: this copy answers nothing until a map without it, or a new generation.
+    /// Whether an invariant check failed. The replica then ignores replication messages until a map
+    /// drops it or starts a new generation.
     pub(super) is_void: bool,
-    /// Whether it is among the slots with operations that were not sent yet.
+    /// Whether the slot is in the shard's list of slots with unsent operations.
     pub(super) is_unsent: bool,
     pub(super) commit: Seq,
     pub(super) tail: SlotLog,
-    /// The session of whom we follow with us.
+    /// The id of the session with the primary in `follows`.
     pub(super) sid: u64,
-    /// Whom we follow.
+    /// The primary that this replica follows.
     pub(super) follows: Option<Member>,
-    /// The highest epoch that was accepted; nothing of a lower one is.
+    /// The highest epoch accepted. Messages from lower epochs are rejected.
     pub(super) promised: Epoch,
     pub(super) primary: Option<Box<Primary>>,
-    /// It has no room for the next operation, since then.
+    /// The time since which the replica has lacked memory for the next operation.
     pub(super) full_since: Option<Instant>,
-    /// The highest configuration that a session we follow was named with.
+    /// The highest configuration version named by any session that this replica has followed.
     pub(super) auth_ver: MapIdx,
     pub(super) generation: Generation,
-    /// The stint that our data was filled in.
+    /// The transfer that supplied this replica's data.
     pub(super) transfer_id: MapIdx,
-    /// The parts of the transfer that have come.
+    /// Number of parts received in the current transfer.
     pub(super) parts: u64,
-    /// What was granted to earlier primaries ends then.
+    /// When the leases granted to earlier primaries expire.
     pub(super) fence_until: Instant,
 }
 
-/// What only a primary has; what a write needs first, too.
+/// The state that only a primary has. The fields that every write needs come first.
 #[derive(Debug, Default)]
 #[repr(C, align(64))]
 pub(super) struct Primary {
     pub(super) followers: SmallVec<[Follower; 1]>,
-    /// False only while nobody is to be filled, has given up, or is wanted elsewhere: a write then reads none of the fields below.
+    /// False only if there is no transfer target, no backup that gave up and no migration step. A
+    /// write then reads none of the fields below.
     pub(super) is_changing: bool,
     pub(super) transfers: Vec<Transfer>,
-    /// Members whose addition was proposed under the present configuration.
+    /// Members whose addition has been proposed under the current configuration.
     pub(super) pending_add: ArrayVec<Member, FILLING_MAX>,
-    /// Backups that have no room, or hold nothing.
+    /// Backups that gave up the slot and must be removed.
     pub(super) gave_up: ArrayVec<Member, FILLING_MAX>,
-    /// What the metadata leader wants, and of which configuration.
+    /// The migration step that the metadata leader requested, and the configuration version to
+    /// which it applies.
     pub(super) want: Option<(MapIdx, Want)>,
 }
 
 impl Primary {
-    /// Whether it has a part in a change of the slot's owners.
+    /// Returns whether a transfer, removal or migration step is in progress.
     pub(super) fn has_change(&self) -> bool {
         !self.transfers.is_empty() || !self.gave_up.is_empty() || self.want.is_some()
     }
 }
 
-/// Whose acknowledgements a primary needs.
+/// A cached summary of the members whose acknowledgments a primary needs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Needs {
     Nobody,
     One(Member),
-    /// Those that the map names, and who is no primary has this.
+    /// The set must be computed from the map. This is also the value for replicas that are not the
+    /// primary.
     #[default]
     ByMap,
 }
 
-/// A backup as its primary sees it.
+/// A primary's record of one backup.
 #[derive(Clone, Debug)]
 pub(super) struct Follower {
     pub(super) member: Member,
     pub(super) sid: u64,
-    /// The stint it was filled in by this primary; 0: it was in sync before.
+    /// The transfer with which this primary synced the backup, or 0 if the backup was already in
+    /// sync.
     pub(super) transfer_id: MapIdx,
     /// The next operation to send.
     pub(super) next: Seq,
-    /// It has everything up to here.
+    /// The last operation that the backup has acknowledged.
     pub(super) matched: Seq,
-    /// The commit that it was told.
+    /// The last commit position sent to the backup.
     pub(super) told: Seq,
-    /// Whether it has answered in this session.
+    /// Whether the backup has replied in this session.
     pub(super) is_synced: bool,
-    /// When something was last sent that it has to answer.
+    /// The start of the retransmission timer: when a message that needs a reply was last sent.
     pub(super) sent_at: Instant,
-    /// When it last answered.
+    /// When the backup last replied.
     pub(super) answered_at: Instant,
-    /// An operation that it has not acknowledged yet, and when that was sent.
+    /// The unacknowledged operation whose latency is being sampled, and its send time.
     pub(super) timed: Option<(Seq, Instant)>,
-    /// While one is timed: nothing that it has not acknowledged was sent before this.
+    /// While `timed` is set, a lower bound on the send time of every unacknowledged operation.
     pub(super) owes_since: Instant,
 }
 
-/// A member that is being given the slot's data.
+/// An outgoing state transfer to one member.
 #[derive(Clone, Debug)]
 pub(super) struct Transfer {
     pub(super) member: Member,
     pub(super) transfer_id: MapIdx,
     pub(super) sid: u64,
-    /// Where the walk goes on; `None`: at the beginning.
+    /// Where the scan resumes, or `None` before the first step.
     pub(super) cursor: Option<u64>,
-    /// The parts sent.
+    /// Number of parts sent.
     pub(super) parts: u64,
-    /// Bytes of the last step of the walk.
+    /// Bytes sent in the last step of the scan.
     pub(super) step_len: usize,
-    /// When the member had no room: it is asked again later.
+    /// When the target reported that it was out of memory. The transfer restarts after a delay.
     pub(super) refused_at: Option<Instant>,
 }
 
@@ -156,20 +162,20 @@ impl Transfer {
 }
 
 impl Replica {
-    /// Of a primary that serves, and of which no other copy has ever been.
+    /// Creates a serving primary for a slot that has never had another replica.
     pub(super) fn alone(promised: Epoch, generation: Generation) -> Self {
         let (role, primary) = (Role::Primary(Phase::Serving), Some(Box::default()));
         Self { role, needs: Needs::Nobody, promised, generation, primary, ..Self::default() }
     }
 
-    /// Forgets the log; the data is the store's to forget.
+    /// Clears the log. The caller must clear the slot's data in the store.
     pub(super) fn forget(&mut self) {
         self.tail.reset(Position::default());
         self.commit = Seq(0);
         self.full_since = None;
     }
 
-    /// The backup `member`, when `sid` is the session with it.
+    /// Returns the follower `member` if its current session is `sid`.
     pub(super) fn follower(&mut self, member: Member, sid: u64) -> Option<&mut Follower> {
         let mut followers = self.primary.as_mut()?.followers.iter_mut();
         followers.find(|follower| {
@@ -177,24 +183,24 @@ impl Replica {
         })
     }
 
-    /// Who is being given its data.
+    /// Returns the outgoing state transfers.
     pub(super) fn transfers(&self) -> &[Transfer] {
         self.primary.as_ref().map_or(&[], |primary| &primary.transfers)
     }
 
-    /// Whether `member` is being given the slot's data, or has been.
+    /// Returns whether this primary has a transfer to `member` or a session with it.
     pub(super) fn knows(&self, member: Member) -> bool {
         let Some(primary) = &self.primary else { return false };
         primary.transfers.iter().any(|transfer| transfer.member == member)
             || primary.followers.iter().any(|follower| follower.member == member)
     }
 
-    /// Whether writes have to wait for others to be acknowledged.
+    /// Returns whether the log is full, so that new writes must wait for acknowledgments.
     pub(super) fn is_tail_full(&self) -> bool {
         self.tail.count() >= TAIL_COUNT_MAX || self.tail.len() >= TAIL_LEN_MAX
     }
 
-    /// Forgets the operations that nobody will be sent any more.
+    /// Discards the committed operations that every follower has acknowledged.
     #[inline]
     pub(super) fn trim(&mut self, spares: &mut Spares) {
         let followers = self.primary.as_ref().map_or(&[][..], |primary| &primary.followers);

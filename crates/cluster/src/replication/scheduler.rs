@@ -1,24 +1,24 @@
-//! Which slots of a shard have something to do, and when they are looked at: work is proportional to those, never to all
-//! slots of the shard.
+//! Tracks which slots of a shard have pending work and when to check them, so that a tick's cost is
+//! proportional to those slots rather than to all slots.
 
 #[cfg(test)]
 mod tests;
 
 use ringhold_types::time::Instant;
 
-/// Of slots that only wait, each tick looks at one in so many.
+/// Slots that are only waiting are polled once in this many ticks.
 const PATIENCE: usize = 5;
 
-/// A set of a shard's slots, by their index there.
+/// A bitset of slots, identified by their index within the shard.
 #[derive(Clone, Debug)]
 pub(super) struct Set {
     words: Box<[u64]>,
-    /// From this word on nothing is in it.
+    /// All words from this index on are zero.
     end: usize,
 }
 
 impl Set {
-    /// None, of a shard of so many slots.
+    /// Creates an empty set for a shard with `slots` slots.
     pub(super) fn new(slots: usize) -> Self {
         Self { words: vec![0; slots.div_ceil(64)].into(), end: 0 }
     }
@@ -32,7 +32,7 @@ impl Set {
         self.words[idx / 64] &= !(1 << (idx % 64));
     }
 
-    /// Moves all slots of `other` here.
+    /// Moves all slots of `other` into this set.
     fn append(&mut self, other: &mut Self) {
         let end = std::mem::take(&mut other.end);
         for (word, more) in self.words.iter_mut().zip(&mut other.words[..end]) {
@@ -53,7 +53,7 @@ impl Set {
         self.words[..self.end].iter().all(|&word| word == 0)
     }
 
-    /// Appends its slots to `out`, in ascending order.
+    /// Appends the set's slot indices to `out` in ascending order.
     pub(super) fn list(&self, out: &mut impl Extend<usize>) {
         let words = self.words[..self.end].iter().enumerate();
         words.for_each(|(at, &word)| list_word(at, word, out));
@@ -72,36 +72,36 @@ fn list_word(at: usize, word: u64, out: &mut impl Extend<usize>) {
     }));
 }
 
-/// When a slot is looked at next.
+/// When to check a slot next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
-    /// When something happens to it.
+    /// Only when it is woken.
     Nothing,
-    /// When it is its turn: it only waits, and may have to ask again.
+    /// At its next periodic poll, because it is only waiting and may need to retransmit.
     Turn,
-    /// With the next tick.
+    /// On the next tick.
     Tick,
 }
 
-/// What is to be looked at.
+/// The slots of a shard that have pending work, grouped by when they are due.
 #[derive(Debug)]
 pub(super) struct Scheduler {
-    /// Slots with something to do.
+    /// Slots with pending work.
     busy: Set,
-    /// Those among them that each tick matters to, or that something has happened to since the last.
+    /// The busy slots that are due on the next tick.
     urgent: Set,
-    /// Slots that may ask something of the metadata.
+    /// Slots that may have a map change to propose.
     pub(super) proposing: Set,
-    /// Slots that ask for nothing but additions, and wait until those are proposed.
+    /// Slots whose only proposals are deferred additions.
     gathered: Set,
-    /// Slots behind a fence, and when the first fence ends.
+    /// Slots that wait for a fence. The earliest fence ends at `fence_until`.
     fenced: Set,
     fence_until: Instant,
     ticks: usize,
 }
 
 impl Scheduler {
-    /// Nothing, of a shard of so many slots.
+    /// Creates an empty scheduler for a shard with `slots` slots.
     pub(super) fn new(slots: usize) -> Self {
         let set = || Set::new(slots);
         Self {
@@ -115,52 +115,54 @@ impl Scheduler {
         }
     }
 
-    /// Something has happened to a slot: the next tick looks at it, and the next proposal.
+    /// Schedules a slot for the next tick and the next round of proposals.
     pub(super) fn wake(&mut self, idx: usize) {
         self.busy.insert(idx);
         self.urgent.insert(idx);
         self.proposing.insert(idx);
     }
 
-    /// A slot waits for an answer, which will bring it forward: it is looked at when it is its turn.
+    /// Schedules periodic polls of a slot that is waiting for a reply.
     pub(super) fn await_answer(&mut self, idx: usize) {
         self.busy.insert(idx);
     }
 
-    /// A slot waits for nothing any more.
+    /// Unschedules a slot that has no more work.
     pub(super) fn rest(&mut self, idx: usize) {
         self.busy.remove(idx);
         self.urgent.remove(idx);
     }
 
-    /// A slot is left out of proposals until [`Scheduler::end_gathering`], or until something happens to it.
+    /// Excludes a slot from proposals until [`Scheduler::end_gathering`] is called or the slot is
+    /// woken.
     pub(super) fn gather(&mut self, idx: usize) {
         self.proposing.remove(idx);
         self.gathered.insert(idx);
     }
 
-    /// The slots that were gathered may ask again.
+    /// Includes the deferred slots in proposals again.
     pub(super) fn end_gathering(&mut self) {
         self.proposing.append(&mut self.gathered);
     }
 
-    /// Slots with something to do.
+    /// Returns the slots with pending work.
     pub(super) fn busy(&self) -> &Set {
         &self.busy
     }
 
-    /// A slot waits for this time alone, and is looked at once it has passed.
+    /// Schedules a slot that is waiting only for its fence to end at `until`.
     pub(super) fn fence(&mut self, idx: usize, until: Instant) {
         self.busy.insert(idx);
         self.fenced.insert(idx);
         self.fence_until = self.fence_until.min(until);
     }
 
-    /// What a tick looks at, taken off: [`Scheduler::keep`] and [`Scheduler::fence`] put it back.
+    /// Removes and returns the slots that are due in this tick. The caller reschedules them with
+    /// [`Scheduler::keep`] or [`Scheduler::fence`].
     pub(super) fn due(&mut self, now: Instant) -> Vec<usize> {
         self.ticks = (self.ticks + 1) % PATIENCE;
         if now > self.fence_until {
-            // Those whose own fence is longer are put back.
+            // Make all fenced slots due. The caller reschedules those whose fence ends later.
             self.fence_until = Instant(u64::MAX);
             for (urgent, fenced) in self.urgent.words.iter_mut().zip(self.fenced.words.iter_mut()) {
                 *urgent |= std::mem::take(fenced);
@@ -169,7 +171,7 @@ impl Scheduler {
         let mut due = Vec::new();
         for at in 0..self.busy.end {
             if self.busy.words[at] == 0 {
-                // Then nothing there is urgent.
+                // Urgent slots are always busy, so this word has none.
                 continue;
             }
             let turn = turn(at, self.ticks) & !self.fenced.words[at];
@@ -181,7 +183,7 @@ impl Scheduler {
         due
     }
 
-    /// When a slot that was looked at is looked at next, if nothing happens to it.
+    /// Sets when a slot that was just checked is due again, unless it is woken first.
     pub(super) fn keep(&mut self, idx: usize, next: Next) {
         self.busy.set(idx, next != Next::Nothing);
         self.urgent.set(idx, next == Next::Tick);
@@ -189,9 +191,9 @@ impl Scheduler {
     }
 }
 
-/// Of the 64 slots of a word those whose index leaves the rest `tick` when divided by [`PATIENCE`].
+/// Returns the mask of the slots in word `at` whose index modulo [`PATIENCE`] equals `tick`.
 fn turn(at: usize, tick: usize) -> u64 {
-    // Every fifth bit from the lowest on.
+    // Every fifth bit, starting with the lowest.
     const FIFTH: u64 = 0x1084_2108_4210_8421;
     const _: () = assert!(FIFTH & (1 << PATIENCE) != 0 && FIFTH.count_ones() == 13);
     FIFTH << ((tick + PATIENCE * 64 - at * 64 % PATIENCE) % PATIENCE)

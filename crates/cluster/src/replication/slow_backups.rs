@@ -1,7 +1,9 @@
-//! How late backups acknowledge: one that is alive and slow holds up every write (gray failure, section 8.2).
+//! Detects slow backups. A backup that is alive but slow delays every write (a gray failure;
+//! docs/design/replication.md, section 8.2).
 //!
-//! One operation at a time is timed for each backup of a slot. Who is late with all of them for a while, when another is not,
-//! is removed from the slots whose writes wait for it, as far as two copies are left.
+//! The primary samples the latency of one operation at a time for each backup of a slot. If all of
+//! a backup's samples are late for a while and another backup's are not, it is removed from the
+//! slots whose writes wait for it, provided that two replicas remain.
 
 #[cfg(test)]
 mod tests;
@@ -11,14 +13,14 @@ use std::collections::BTreeMap;
 use ringhold_types::id::Member;
 use ringhold_types::time::{Duration, Instant};
 
-/// An acknowledgement that takes longer is late.
+/// An acknowledgment that takes longer than this is late.
 pub const LATE: Duration = Duration::from_millis(200);
-/// A backup that was late with everything for so long is removed.
+/// A backup is removed once all of its acknowledgments have been late for this long.
 pub const LATE_MAX: Duration = Duration::from_secs(1);
-/// Between two times that a backup is removed for being late.
+/// Minimum interval between two removals of the same backup for being slow.
 pub const REMOVED_EVERY: Duration = Duration::from_secs(60);
 
-/// The backups of a shard's slots.
+/// The acknowledgment latency state of each backup of a shard's slots.
 #[derive(Debug, Default)]
 pub(super) struct Paces {
     members: BTreeMap<Member, Pace>,
@@ -26,16 +28,18 @@ pub(super) struct Paces {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Pace {
-    /// Since when everything was late.
+    /// The time since which every acknowledgment has been late.
     late_since: Option<Instant>,
-    /// When it was last in time.
+    /// When an acknowledgment last arrived on time.
     prompt_at: Option<Instant>,
-    /// When it was last found to be slow: for [`LATE_MAX`] from then on slots let it go.
+    /// When the backup was last classified as slow. Slots propose its removal for [`LATE_MAX`]
+    /// after that.
     slow_at: Option<Instant>,
 }
 
 impl Paces {
-    /// Notes that `member` took so long for an operation, or has taken so long already.
+    /// Records that `member` took `took` to acknowledge an operation, or that an acknowledgment has
+    /// been outstanding for that long.
     pub(super) fn note(&mut self, now: Instant, member: Member, took: Duration) {
         let pace = self.members.entry(member).or_default();
         if took > LATE {
@@ -45,12 +49,12 @@ impl Paces {
         }
     }
 
-    /// Forgets those who are gone.
+    /// Drops the members for which `is_there` returns false.
     pub(super) fn retain(&mut self, is_there: impl Fn(Member) -> bool) {
         self.members.retain(|member, _| is_there(*member));
     }
 
-    /// Finds out who is slow; to be called with every tick.
+    /// Classifies backups as slow. Call this on every tick.
     pub(super) fn judge(&mut self, now: Instant) {
         let is_within = |at: Option<Instant>, span| at.is_some_and(|at| now.since(at) < span);
         let is_prompt =
@@ -68,13 +72,13 @@ impl Paces {
         }
     }
 
-    /// Whether slots are to go on without `member`.
+    /// Returns whether slots should remove `member` for being slow.
     pub(super) fn is_slow(&self, now: Instant, member: Member) -> bool {
         let pace = self.members.get(&member);
         pace.and_then(|pace| pace.slow_at).is_some_and(|at| now.since(at) < LATE_MAX)
     }
 
-    /// Whether there may be anybody slow.
+    /// Returns whether any backup may currently be slow.
     pub(super) fn has_slow(&self) -> bool {
         self.members.values().any(|pace| pace.slow_at.is_some() && pace.late_since.is_some())
     }

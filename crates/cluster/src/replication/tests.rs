@@ -1,5 +1,5 @@
-//! A few nodes in virtual time, with the map kept by one place that never fails: the protocol between the copies of a
-//! slot, without Raft and without real stores.
+//! Randomized tests of the replication protocol. A few nodes run in virtual time with toy stores,
+//! and a single infallible map service stands in for Raft.
 
 mod answers;
 mod burdened;
@@ -47,7 +47,7 @@ fn a_seed_gives_one_run() {
     assert_ne!(digest(7), digest(8));
 }
 
-/// A world that has had ten seconds of faults, has healed, and is checked.
+/// Runs a world with faults for ten seconds, then heals and checks it.
 fn healed(seed: u64, profile: Profile) -> World {
     let mut world = World::new(seed, profile);
     world.run(10_000);
@@ -97,7 +97,7 @@ fn reorder(seed: u64) {
     healed(seed, Profile::Reorder);
 }
 
-/// The build with mutants gives it as many seeds as a mutant has.
+/// In the mutant build this runs as many seeds as each mutant gets.
 #[test]
 fn the_order_of_a_slots_messages_is_not_needed_for_safety() {
     (0..if cfg!(ringhold_mutants) { 1000 } else { 16 }).for_each(reorder);
@@ -120,7 +120,8 @@ fn each_rule_is_missed_when_links_fail() {
     fails_within(1000, Rule::LeaseIdx, refusals);
 }
 
-/// Each of them is missed by one of many runs; [`histories`] has the others, and these as well.
+/// Disabling any of these rules must fail at least one seed. [`histories`] has a directed test for
+/// these rules and the others.
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_is_missed_in_a_storm() {

@@ -1,4 +1,4 @@
-//! The queue beside a plain list.
+//! Compares the queue with a `Vec`.
 
 use super::Queue;
 

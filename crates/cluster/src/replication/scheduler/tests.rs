@@ -1,4 +1,4 @@
-//! When slots are looked at.
+//! Tests of when the scheduler returns a slot as due.
 
 use ringhold_types::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Facts about backups that are late.
+//! Tests of slow backup detection.
 
 use ringhold_types::id::{Incarnation, NodeId};
 
@@ -12,7 +12,8 @@ fn at(ms: u64) -> Instant {
     Instant(0).after(Duration::from_millis(ms))
 }
 
-/// Says so often what two members take for an operation, in milliseconds; since when the first is slow.
+/// Reports the latencies `took` of two members, in milliseconds, every 10 ms for 5 s. Returns how
+/// many milliseconds passed before the first was classified as slow.
 fn slow_since(paces: &mut Paces, from_ms: u64, took: [u64; 2]) -> Option<u64> {
     let mut found = None;
     for ms in (from_ms..from_ms + 5000).step_by(10) {
@@ -38,7 +39,7 @@ fn who_alone_is_late_with_everything_for_a_second_is_slow_once_a_minute() {
     assert_eq!(slow_since(paces, 60_000, [300, 1]), None, "it was let go half a minute ago");
     assert_eq!(slow_since(paces, 95_000, [300, 1]), Some(0), "it has been late ever since");
     for ms in (200_000..203_000).step_by(10) {
-        // One answer in time in half a second is enough.
+        // One timely acknowledgment every 500 ms keeps a backup from being slow.
         let took = if ms % 500 == 0 { 10 } else { 300 };
         paces.note(at(ms), member(1), Duration::from_millis(took));
         paces.note(at(ms), member(2), Duration::from_millis(1));

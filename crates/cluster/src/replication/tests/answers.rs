@@ -1,14 +1,14 @@
-//! What clients were answered, and what that must be like.
+//! The replies that clients received, and the consistency checks on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ringhold_types::id::Generation;
 use ringhold_types::slot::Slot;
 
-/// By slot, key and generation.
+/// Replies grouped by slot, key and generation.
 pub(super) type Answers = BTreeMap<(Slot, u64, Generation), Vec<Answer>>;
 
-/// What a client was answered.
+/// A completed read or increment, with its start and end times.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Answer {
     pub(super) is_read: bool,
@@ -17,7 +17,7 @@ pub(super) struct Answer {
     pub(super) value: u64,
 }
 
-/// Once somebody was answered of a generation nobody who asks after that is answered of an older one.
+/// Checks that after a reply from one generation, no later request gets a reply from an older one.
 pub(super) fn check_generations(all: &Answers) {
     for ((slot, _, generation), answers) in all {
         let older = all.iter().filter(|((of, _, older), _)| of == slot && older < generation);
@@ -27,7 +27,8 @@ pub(super) fn check_generations(all: &Answers) {
     }
 }
 
-/// Increments are all different, and no answer is less than one that ended before it began.
+/// Checks that all increments return distinct values, and that no reply is lower than one that
+/// completed before its request began.
 pub(super) fn check_order(of: &(Slot, u64, Generation), answers: &[Answer]) {
     let mut made = BTreeSet::new();
     for answer in answers.iter().filter(|answer| !answer.is_read) {

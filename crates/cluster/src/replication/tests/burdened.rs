@@ -1,4 +1,5 @@
-//! Backups that are slow, without room, or void: one side is the shipped one, the other is played by the test.
+//! Tests with backups that are slow, out of memory or invalid. One side runs the real code, and the
+//! test plays the other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +23,7 @@ use crate::replication::message::{Body, Message, Operation, Position, Stamp};
 
 const SHARDS: usize = 4096;
 
-/// A store that keeps nothing, and has room or not.
+/// A store that discards all data and can simulate being out of memory.
 struct Sink {
     has_room: bool,
 }
@@ -56,7 +57,8 @@ fn at(ms: u64) -> Instant {
     Instant(0).after(Duration::from_millis(ms))
 }
 
-/// The map of a founder alone, and the same with two nodes more that are to be filled.
+/// Returns a single-node map, the same map with two more nodes as transfer targets, and those two
+/// members.
 fn maps() -> (Map, Map, [Member; 2]) {
     let name = |text| NodeName::new(text).expect("a name");
     let settings = Settings { replicas: 3, ..Settings::STANDARD };
@@ -82,7 +84,7 @@ fn view_of(map: &Map, me: Member) -> Arc<View> {
     Arc::new(View { map: Arc::new(map.clone()), me, leases: Arc::new(leases) })
 }
 
-/// What a backup with room answers.
+/// Returns the reply that a backup with enough memory would send.
 fn answer_to(message: &Message) -> Option<Message> {
     let (sid, seq) = if let Body::TransferDone { sid, base, tail, .. } = &message.body {
         (*sid, base.seq.0 + tail.len() as u64)
@@ -159,7 +161,7 @@ fn who_had_no_room_for_a_slot_is_given_it_anew_later() {
     replicas.set_view(at(0), view_of(&map, FOUNDER), store, &mut out);
     let mut begun = Vec::new();
     for ms in (0..4000).step_by(10) {
-        // Its data is not sent: the slot waits for its turn.
+        // No data is sent, so the transfer stays queued.
         replicas.tick(at(ms), store, &mut out);
         for (to, Message { slot: of, body }) in std::mem::take(&mut out.messages) {
             if let Body::TransferStart { sid, .. } = body

@@ -1,4 +1,4 @@
-//! What the copies of a slot hold here: a few counters.
+//! A toy store in which each slot holds a few counters.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::super::{Kept, Refused, SlotStore};
 use crate::replication::effect_buffer::EffectBytes;
 use crate::replication::message::Stamp;
 
-/// Of each slot.
+/// Number of counters per slot.
 pub(super) const KEYS: u64 = 3;
 
 /// Counters by slot and key.

@@ -1,5 +1,5 @@
-//! Histories that the rules of the protocol are there for. Each ends in a lost write, two that serve one slot, or a slot that
-//! nobody serves, when its rule is taken out.
+//! Directed tests for the protocol's safety rules. With its rule disabled, each history ends in a
+//! lost write, two members serving one slot, or a slot that no member serves.
 
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::slot::Slot;
@@ -16,7 +16,7 @@ fn member(node: u32) -> Member {
     Member { node: NodeId(node), ..A }
 }
 
-/// The primary dies, and a backup takes over: what was acknowledged must be there.
+/// Kills the primary, promotes `heir`, and asserts that the write survived if it was acknowledged.
 fn outlives(stage: &mut Stage, (ticket, value): (Ticket, u64), heir: Member) {
     let is_acknowledged = stage.answer(ticket) == Some(Release::Done);
     stage.kill(A);
@@ -26,7 +26,7 @@ fn outlives(stage: &mut Stage, (ticket, value): (Ticket, u64), heir: Member) {
     assert!(found == value || !is_acknowledged, "{found} is there, {value} was acknowledged");
 }
 
-/// `b` takes over while the old primary lives and is told of nothing.
+/// Promotes member 2 while the old primary is alive and receives no new map.
 fn take_over_unawares(stage: &mut Stage) {
     stage.take_over(member(2));
     for _ in 0..100 {
@@ -38,7 +38,8 @@ fn take_over_unawares(stage: &mut Stage) {
 #[test]
 fn an_old_primary_that_is_cut_off_has_stopped_when_its_successor_begins() {
     let mut stage = Stage::of(2);
-    // As by a firewall that refuses connections: nobody waited until its leases had run out.
+    // Models a firewall that refuses connections, so the takeover commits before the old primary's
+    // leases expire.
     stage.cut.extend([(A, member(2)), (member(2), A)]);
     take_over_unawares(&mut stage);
 }
@@ -48,7 +49,8 @@ fn an_old_primary_that_hears_its_successor_and_not_the_map_stops_too() {
     take_over_unawares(&mut Stage::of(2));
 }
 
-/// Lets time pass and these messages arrive until the primary wants a filled member added.
+/// Ticks and delivers the messages that `goes` selects until the primary proposes adding a synced
+/// member. Returns that command.
 fn addition(stage: &mut Stage, goes: impl Fn(Member, Member) -> bool) -> Command {
     loop {
         stage.tick();
@@ -65,7 +67,7 @@ fn what_was_acknowledged_while_a_copy_was_added_is_on_it() {
     stage.start(2, 0);
     stage.fill(b);
     let addition = addition(&mut stage, |_, _| true);
-    // The primary does not know yet that it was committed.
+    // The primary has not yet learned that the addition is committed.
     stage.commit(addition);
     let ticket = stage.write(A, 0, 7);
     outlives(&mut stage, (ticket, 7), b);
@@ -118,7 +120,7 @@ fn a_late_write_of_an_old_primary_is_not_taken() {
     let late = stage.write(A, 0, 7);
     stage.take_over(b);
     stage.tell(c);
-    // Not the old primary: it is told of no map.
+    // The old primary receives no new map.
     for _ in 0..100 {
         stage.tick();
         stage.deliver(|_, _, _| true);
@@ -143,7 +145,7 @@ fn a_new_copy_has_what_an_older_one_lacks_still() {
     outlives(&mut stage, (ticket, 7), b);
 }
 
-/// A primary alone has written 5 and 6, and a new member is to be filled.
+/// Returns a stage whose only replica has written 5 and 6, and the member that will join it.
 fn with_newcomer() -> (Stage, Member) {
     let mut stage = Stage::of(1);
     let ticket = stage.write(A, 0, 5);
@@ -152,7 +154,7 @@ fn with_newcomer() -> (Stage, Member) {
     (stage, member(2))
 }
 
-/// After a while the newcomer has everything, and can take over.
+/// Asserts that the new member eventually has all data and can take over.
 fn assert_filled_in_the_end(mut stage: Stage, newcomer: Member) {
     stage.run(4000);
     stage.kill(A);
@@ -172,7 +174,7 @@ fn a_copy_that_lacks_a_part_of_the_transfer_is_none() {
 
 #[test]
 fn who_falls_silent_while_it_is_filled_holds_up_no_write() {
-    // The operations of one slot are bounded by their number, those of a shard by their length.
+    // The first run hits the slot's limit on operations, and the second the shard's limit on bytes.
     for len_max in [usize::MAX, 10_000] {
         let (mut stage, b) = with_newcomer();
         stage.bound_tails(A, len_max);
@@ -183,7 +185,7 @@ fn who_falls_silent_while_it_is_filled_holds_up_no_write() {
             stage.lose(|_| true);
         };
         pass(&mut stage);
-        // All of them are kept for the newcomer, which does not say that it follows.
+        // The log retains every write for the new member, which never acknowledges the transfer.
         while stage.may_write(A) {
             stage.write(A, 0, 7);
         }
@@ -236,7 +238,7 @@ fn who_lost_its_connection_while_it_was_filled_is_filled_anew_at_once() {
 
 #[test]
 fn a_copy_that_failed_a_check_is_given_up_and_made_anew() {
-    // With one backup what it has is committed, and looked at no more.
+    // Use two backups: a sole backup keeps no log, so it could not detect the conflict.
     let (mut stage, b) = (Stage::of(3), member(2));
     let is_copied =
         |stage: &Stage| stage.map().slot(Slot::new(0).expect("the first")).isr.contains(&b);
@@ -261,7 +263,7 @@ fn the_end_of_an_earlier_transfer_is_not_that_of_the_next() {
         stage.tick();
         stage.deliver(|from, _, _| from == A);
     }
-    // Its answer is late, and the primary begins anew.
+    // The acknowledgment is delayed until the primary restarts the transfer.
     (0..160).for_each(|_| stage.tick());
     stage.deliver(|_, _, body| matches!(body, Body::TransferStart { .. }));
     stage.lose(|body| matches!(body, Body::TransferPart { .. } | Body::TransferDone { .. }));
@@ -283,7 +285,7 @@ fn who_was_let_go_and_taken_again_is_filled_anew() {
         stage.deliver(|_, _, _| true);
     }
     stage.commit_filling(&[]);
-    // Nobody is told of the map between.
+    // No member sees the intermediate map.
     stage.fill(b);
     assert_filled_in_the_end(stage, b);
 }
@@ -307,7 +309,7 @@ fn news_that_are_older_than_a_transfer_do_not_end_it() {
 fn who_may_have_been_declared_dead_does_not_serve() {
     let (mut stage, b) = (Stage::of(1), member(2));
     stage.start(2, 0);
-    // The metadata leader no longer hears the primary, whose clients do.
+    // The primary can still reach its clients, but not the metadata leader.
     stage.cut.extend([(A, b), (b, A)]);
     stage.unled.insert(A);
     (0..1500).for_each(|_| stage.tick());
@@ -367,7 +369,7 @@ fn a_registration_that_comes_twice_ends_no_later_process() {
     let b = stage.start(2, 1);
     stage.fill(b);
     stage.run(500);
-    // Another leader had it in its log as well.
+    // Another leader also had the command in its log.
     stage.commit(first);
     stage.tell_all();
     assert_filled_in_the_end(stage, b);
@@ -392,7 +394,7 @@ fn who_answers_nobody_is_suspected_though_it_is_heard() {
     assert!(stage.is_suspect(b, A), "its slots wait for it");
 }
 
-/// Each of them fails when its rule is taken out.
+/// Checks that each history fails when its rule is disabled.
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_has_its_history() {

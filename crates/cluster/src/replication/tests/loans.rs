@@ -1,4 +1,4 @@
-//! Nobody changes what is lent: not the primary, not its successor.
+//! Tests that neither the primary nor its successor changes a slot while a hot-key lease is active.
 
 use ringhold_types::id::{Member, NodeId};
 
@@ -10,7 +10,7 @@ use crate::map::command::Command;
 const A: Member = FOUNDER;
 const B: Member = Member { node: NodeId(2), ..A };
 
-/// Two members with copies, and loans of 50 ms.
+/// Returns a stage with two in-sync members and 50 ms hot-key leases.
 fn stage() -> Stage {
     let mut stage = Stage::of(2);
     stage.commit(Command::SetBalancer { tuning: Tuning { loan_ms: 50, ..Tuning::STANDARD } });
@@ -18,7 +18,7 @@ fn stage() -> Stage {
     stage
 }
 
-/// Lets time pass until a member may write; how long it took, in milliseconds.
+/// Advances time until `member` may write. Returns the wait in milliseconds.
 fn waits(stage: &mut Stage, member: Member) -> u32 {
     let mut waited = 0;
     while !stage.may_write(member) {
@@ -72,7 +72,7 @@ fn a_slot_is_handed_over_when_nothing_of_it_is_lent() {
     assert!(stage.may_write(B), "it is the primary now");
 }
 
-/// It fails when the rule is taken out.
+/// Checks that the test fails when the rule is disabled.
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_of_loans_has_its_history() {
