@@ -19,8 +19,8 @@ fn nothing_acknowledged_is_lost_with_one_fault_at_a_time() {
         let mut world = World::new(seed, Profile::OneFault);
         world.run(20_000);
         world.heal(10_000);
-        assert_eq!(world.resets(), 0, "seed {seed}: a slot came back empty");
-        assert!(world.answers() > 1000, "seed {seed}: clients make progress");
+        assert_eq!(world.resets(), 0, "seed {seed}: a slot was reset");
+        assert!(world.answers() > 1000, "seed {seed}: clients made too little progress");
     }
 }
 
@@ -33,7 +33,7 @@ fn what_is_lost_when_faults_overlap_is_lost_visibly() {
         world.heal(10_000);
         resets += world.resets();
     }
-    assert!(resets > 0, "the faults are hard enough");
+    assert!(resets > 0, "the faults are severe enough to cause a reset");
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn nothing_is_lost_unseen_when_what_is_rare_is_common() {
 
 fn lag(seed: u64) {
     let world = healed(seed, Profile::Lag);
-    assert_eq!(world.resets(), 0, "seed {seed}: a slot came back empty");
+    assert_eq!(world.resets(), 0, "seed {seed}: a slot was reset");
 }
 
 #[test]

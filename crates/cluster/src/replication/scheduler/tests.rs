@@ -15,7 +15,7 @@ fn what_is_fenced_is_left_alone_until_the_first_fence_ends() {
     agenda.fence(4, Instant(20));
     assert!((11..=20).all(|at| agenda.due(Instant(at)).is_empty()));
     agenda.wake(4);
-    assert_eq!(agenda.due(Instant(20)), [4], "something has happened to it");
+    assert_eq!(agenda.due(Instant(20)), [4], "a woken slot is due despite its fence");
     agenda.fence(4, Instant(20));
     assert_eq!(agenda.due(Instant(21)), [4]);
 }
@@ -24,7 +24,7 @@ fn what_is_fenced_is_left_alone_until_the_first_fence_ends() {
 fn what_waits_has_its_turn_in_each_fifth_tick_and_what_is_urgent_in_each() {
     let mut agenda = Scheduler::new(200);
     (0..200).for_each(|idx| agenda.wake(idx));
-    assert_eq!(agenda.due(Instant(0)).len(), 200, "all have just happened");
+    assert_eq!(agenda.due(Instant(0)).len(), 200, "all slots were just woken");
     let next = |idx: usize| match idx {
         7 => Next::Nothing,
         _ if idx.is_multiple_of(10) => Next::Tick,

@@ -23,7 +23,7 @@ pub(super) fn check_generations(all: &Answers) {
         let older = all.iter().filter(|((of, _, older), _)| of == slot && older < generation);
         let began = older.flat_map(|(_, answers)| answers).map(|answer| answer.began).max();
         let ended = answers.iter().map(|answer| answer.ended).min();
-        assert!(began <= ended, "{slot:?} went back from {generation:?}");
+        assert!(began <= ended, "{slot:?} served an older generation after {generation:?}");
     }
 }
 
@@ -32,7 +32,7 @@ pub(super) fn check_generations(all: &Answers) {
 pub(super) fn check_order(of: &(Slot, u64, Generation), answers: &[Answer]) {
     let mut made = BTreeSet::new();
     for answer in answers.iter().filter(|answer| !answer.is_read) {
-        assert!(made.insert(answer.value), "{of:?}: {answer:?} was made twice");
+        assert!(made.insert(answer.value), "{of:?}: two increments returned the value of {answer:?}");
     }
     let mut by_end: Vec<&Answer> = answers.iter().collect();
     by_end.sort_by_key(|answer| answer.ended);

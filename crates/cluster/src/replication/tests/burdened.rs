@@ -60,7 +60,7 @@ fn at(ms: u64) -> Instant {
 /// Returns a single-node map, the same map with two more nodes as transfer targets, and those two
 /// members.
 fn maps() -> (Map, Map, [Member; 2]) {
-    let name = |text| NodeName::new(text).expect("a name");
+    let name = |text| NodeName::new(text).expect("the name is valid");
     let settings = Settings { replicas: 3, ..Settings::STANDARD };
     let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
     let alone = Map::founded(founding, name("a"), Announcement::of(1, 1, "a"));
@@ -100,7 +100,7 @@ fn answer_to(message: &Message) -> Option<Message> {
 #[test]
 fn a_slot_goes_on_without_the_one_backup_that_is_slow() {
     let (alone, mut map, [prompt, slow]) = maps();
-    let slot = Slot::new(0).expect("the first");
+    let slot = Slot::new(0).expect("slot 0 exists");
     let store = &mut Sink { has_room: true };
     let mut replicas = Replicas::alone(view_of(&alone, FOUNDER), 0, SHARDS);
     let mut out = Outbox::default();
@@ -145,16 +145,16 @@ fn a_slot_goes_on_without_the_one_backup_that_is_slow() {
             replicas.receive(at(ms + 10), (answer.0, &answer.1), store, &mut out);
         }
     }
-    assert_eq!(map.slot(slot).isr.len(), 3, "both were filled");
+    assert_eq!(map.slot(slot).isr.len(), 3, "both backups were synced");
     assert!(!removed.contains_key(&prompt));
-    let after = removed.get(&slow).expect("it is slow") - 1000;
-    assert!((1000..1600).contains(&after), "after a second: {after} ms");
+    let after = removed.get(&slow).expect("the slow backup was removed") - 1000;
+    assert!((1000..1600).contains(&after), "expected removal after about a second, got {after} ms");
 }
 
 #[test]
 fn who_had_no_room_for_a_slot_is_given_it_anew_later() {
     let (alone, map, [member, _]) = maps();
-    let slot = Slot::new(0).expect("the first");
+    let slot = Slot::new(0).expect("slot 0 exists");
     let store = &mut Sink { has_room: true };
     let mut replicas = Replicas::alone(view_of(&alone, FOUNDER), 0, SHARDS);
     let mut out = Outbox::default();
@@ -187,12 +187,12 @@ fn who_had_no_room_for_a_slot_is_given_it_anew_later() {
 #[test]
 fn a_backup_without_room_waits_for_it_and_then_gives_up() {
     let (_, map, [me, _]) = maps();
-    let slot = Slot::new(0).expect("the first");
+    let slot = Slot::new(0).expect("slot 0 exists");
     let store = &mut Sink { has_room: true };
     let mut replicas = Replicas::new(view_of(&Map::unknown(), me), 0, SHARDS);
     let mut out = Outbox::default();
     replicas.set_view(at(0), view_of(&map, me), store, &mut out);
-    let stint = map.slot(slot).transfer_id_of(me).expect("it is to be filled");
+    let stint = map.slot(slot).transfer_id_of(me).expect("the member is a transfer target");
     let (epoch, sid, ver) = (Epoch(1), 1, MapIdx(3));
     let base = Position::default();
     let replicate = |from: u64| Body::Replicate {
@@ -216,9 +216,9 @@ fn a_backup_without_room_waits_for_it_and_then_gives_up() {
         Body::TransferDone { sid, number: 1, base, tail: smallvec![], stamp: Stamp::default() };
     let ack = |seq| Some(Body::Ack { epoch, sid, seq: Seq(seq) });
     assert_eq!(tell(1, true, done), ack(0));
-    assert_eq!(tell(2, false, replicate(0)), ack(0), "it is not there");
-    assert_eq!(tell(3, false, replicate(1)), None, "what is missing comes by itself");
-    assert_eq!(tell(60, true, replicate(0)), ack(1), "there was room in time");
+    assert_eq!(tell(2, false, replicate(0)), ack(0), "the operation was not applied");
+    assert_eq!(tell(3, false, replicate(1)), None, "no gap is reported while memory is short");
+    assert_eq!(tell(60, true, replicate(0)), ack(1), "memory became available in time");
     assert_eq!(tell(100, false, replicate(1)), ack(1));
     let over = 100 + u64::try_from(FULL_MAX.as_millis()).expect("short");
     assert_eq!(tell(over - 1, false, replicate(1)), ack(1));
@@ -229,8 +229,8 @@ fn a_backup_without_room_waits_for_it_and_then_gives_up() {
 #[test]
 fn a_void_copy_serves_its_slot_anew_though_it_learns_of_resignation_and_reset_at_once() {
     let (_, mut map, [me, _]) = maps();
-    let slot = Slot::new(0).expect("the first");
-    let stint = map.slot(slot).transfer_id_of(me).expect("it is to be filled");
+    let slot = Slot::new(0).expect("slot 0 exists");
+    let stint = map.slot(slot).transfer_id_of(me).expect("the member is a transfer target");
     let (store, out) = (&mut Sink { has_room: true }, &mut Outbox::default());
     let mut replicas = Replicas::new(view_of(&Map::unknown(), me), 0, SHARDS);
     replicas.set_view(at(0), view_of(&map, me), store, out);
@@ -245,7 +245,7 @@ fn a_void_copy_serves_its_slot_anew_though_it_learns_of_resignation_and_reset_at
     let added =
         decide(&|batch| Command::AddReplica { batch, by: FOUNDER, who: me, transfer_id: stint });
     replicas.set_view(at(1), added, store, out);
-    assert!(replicas.replica(slot).is_void, "it is in sync by the map, and was never filled");
+    assert!(replicas.replica(slot).is_void, "the map lists it as in sync, but its transfer never finished");
 
     decide(&|batch| Command::Resign { batch, by: me });
     decide(&|batch| Command::Resign { batch, by: FOUNDER });

@@ -22,8 +22,8 @@ fn outlives(stage: &mut Stage, (ticket, value): (Ticket, u64), heir: Member) {
     stage.kill(A);
     stage.take_over(heir);
     stage.tell_all();
-    let found = stage.read(heir, 0).expect("it serves");
-    assert!(found == value || !is_acknowledged, "{found} is there, {value} was acknowledged");
+    let found = stage.read(heir, 0).expect("the new primary serves");
+    assert!(found == value || !is_acknowledged, "read {found}, but {value} was acknowledged");
 }
 
 /// Promotes member 2 while the old primary is alive and receives no new map.
@@ -32,7 +32,7 @@ fn take_over_unawares(stage: &mut Stage) {
     for _ in 0..100 {
         stage.tick();
     }
-    assert_eq!(stage.read(member(2), 0), Some(0), "the new primary serves in the end");
+    assert_eq!(stage.read(member(2), 0), Some(0), "the new primary eventually serves");
 }
 
 #[test]
@@ -210,7 +210,7 @@ fn the_addition_of_who_has_given_up_is_not_gathered() {
     stage.deliver(|_, to, _| to == b);
     stage.give_up();
     stage.deliver(|_, _, _| true);
-    assert_eq!(stage.answer(ticket), None, "the newcomer is required");
+    assert_eq!(stage.answer(ticket), None, "the write waits for the new member");
     assert!(matches!(stage.gather(A)[..], [Proposal::Add { .. }]));
     for command in stage.wanted(A) {
         stage.commit(command);
@@ -232,7 +232,7 @@ fn who_lost_its_connection_while_it_was_filled_is_filled_anew_at_once() {
         stage.lose(is_lost);
         stage.reconnect(A, b);
         stage.run(200);
-        assert!(stage.map().slot(Slot::new(0).expect("the first")).isr.contains(&b));
+        assert!(stage.map().slot(Slot::new(0).expect("slot 0 exists")).isr.contains(&b));
     }
 }
 
@@ -241,13 +241,13 @@ fn a_copy_that_failed_a_check_is_given_up_and_made_anew() {
     // Use two backups: a sole backup keeps no log, so it could not detect the conflict.
     let (mut stage, b) = (Stage::of(3), member(2));
     let is_copied =
-        |stage: &Stage| stage.map().slot(Slot::new(0).expect("the first")).isr.contains(&b);
+        |stage: &Stage| stage.map().slot(Slot::new(0).expect("slot 0 exists")).isr.contains(&b);
     stage.write(A, 1, 6);
     let ticket = stage.write(A, 0, 5);
     stage.spoil(b);
     stage.run(100);
-    assert!(!is_copied(&stage), "it has resigned");
-    assert_eq!(stage.answer(ticket), Some(Release::Done), "nobody waits for it");
+    assert!(!is_copied(&stage), "the invalid replica resigned");
+    assert_eq!(stage.answer(ticket), Some(Release::Done), "the write does not wait for the invalid replica");
     stage.fill(b);
     stage.run(500);
     assert!(is_copied(&stage));
@@ -317,7 +317,7 @@ fn who_may_have_been_declared_dead_does_not_serve() {
     stage.commit(Command::Reset { batch: stage.batch(), to: b, term: TERM });
     stage.tell(b);
     (0..100).for_each(|_| stage.tick());
-    assert_eq!(stage.read(b, 0), Some(0), "it begins anew");
+    assert_eq!(stage.read(b, 0), Some(0), "the slot restarts empty");
 }
 
 #[test]
@@ -345,7 +345,7 @@ fn a_process_that_came_back_empty_holds_nothing() {
     let b = stage.start(2, 1);
     stage.kill(A);
     stage.take_over(b);
-    assert!(matches!(stage.read(b, 0), None | Some(7)), "what was acknowledged is gone");
+    assert!(matches!(stage.read(b, 0), None | Some(7)), "an acknowledged write was lost");
 }
 
 #[test]
@@ -391,7 +391,7 @@ fn who_answers_nobody_is_suspected_though_it_is_heard() {
     let (mut stage, b) = (Stage::of(2), member(2));
     stage.cut.insert((b, A));
     (0..80).for_each(|_| stage.tick());
-    assert!(stage.is_suspect(b, A), "its slots wait for it");
+    assert!(stage.is_suspect(b, A), "a peer that never replies is suspected");
 }
 
 /// Checks that each history fails when its rule is disabled.

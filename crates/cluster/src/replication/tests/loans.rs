@@ -32,7 +32,7 @@ fn waits(stage: &mut Stage, member: Member) -> u32 {
 fn what_is_lent_is_not_changed_meanwhile() {
     let mut stage = stage();
     assert!(stage.may_write(A));
-    assert!(stage.lend(A).is_some() && stage.lend(B).is_none(), "the primary alone lends");
+    assert!(stage.lend(A).is_some() && stage.lend(B).is_none(), "only the primary grants leases");
     assert!((50..=70).contains(&waits(&mut stage, A)));
 }
 
@@ -46,7 +46,7 @@ fn who_wants_to_write_is_not_kept_waiting_by_new_loans() {
         stage.run(10);
     }
     stage.write(A, 0, 7);
-    assert!(stage.lend(A).is_some(), "it has written");
+    assert!(stage.lend(A).is_some(), "leases resume after the write");
 }
 
 #[test]
@@ -56,7 +56,7 @@ fn a_process_that_comes_back_at_once_does_not_end_what_it_lent() {
     stage.kill(A);
     stage.start(1, 1);
     stage.take_over(B);
-    assert!((50..=100).contains(&waits(&mut stage, B)), "the old process is known to be dead");
+    assert!((50..=100).contains(&waits(&mut stage, B)), "the fence covers only the hot-key lease");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn a_slot_is_handed_over_when_nothing_of_it_is_lent() {
         stage.run(10);
     }
     stage.run(50);
-    assert!(stage.may_write(B), "it is the primary now");
+    assert!(stage.may_write(B), "the handover has completed");
 }
 
 /// Checks that the test fails when the rule is disabled.
