@@ -1,8 +1,9 @@
-//! Giving a slot's data to a member that is being filled (section 9).
+//! State transfer: sends a slot's data to a new replica (docs/design/replication.md, section 9).
 //!
-//! The store is walked in bounded steps between the operations of clients. An entry is read and sent in one step, and an
-//! operation is sent in the step that applies it, on the same stream: of two messages about a key the later one is the
-//! newer state, so the order of the walk does not matter.
+//! The primary scans the store in bounded steps between client operations. It reads and sends an
+//! entry in one step, and it sends an operation on the same stream in the step that applies it. The
+//! later of two messages about a key therefore always has the newer state, and the scan order does
+//! not matter.
 
 use ringhold_types::id::{Epoch, MapIdx, Member, Seq};
 use ringhold_types::slot::Slot;
@@ -18,14 +19,15 @@ use crate::replication::message::{Body, Message};
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 
-/// The most steps of a walk that a slot gets at a time: others have a turn as well.
+/// Maximum number of consecutive scan steps for one transfer, so that other slots make progress
+/// too.
 const STEPS_MAX: usize = 64;
 
-/// Bytes a microsecond that the slowest connection between nodes carries.
+/// Assumed throughput of the slowest connection between nodes, in bytes per microsecond.
 const SLOW_RATE: usize = 5;
 
 impl Primary {
-    /// Sends an operation that was executed to those that are being filled.
+    /// Sends an executed operation to every active transfer target.
     pub(super) fn send_to_filling(&mut self, slot: Slot, effect: &EffectBytes, out: &mut Outbox) {
         for transfer in self.transfers.iter_mut().filter(|transfer| !transfer.is_refused()) {
             transfer.parts += 1;
@@ -37,14 +39,14 @@ impl Primary {
 }
 
 impl Replicas {
-    /// Whether there is anything for [`Replicas::transfer`].
+    /// Returns whether [`Replicas::transfer`] has work to do.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
         !self.moving.is_empty()
     }
 
-    /// Sends data of slots to those that are being filled, while `len_left` bytes are more than none: it takes off what it sends,
-    /// in whole steps, and may end below zero.
+    /// Sends slot data to transfer targets while the byte budget `len_left` is positive, and
+    /// subtracts what it sends. Data is sent in whole steps, so the budget may end up negative.
     pub fn transfer(
         &mut self,
         now: Instant,
@@ -54,7 +56,8 @@ impl Replicas {
     ) {
         let mut moving = SmallVec::<[usize; 32]>::new();
         self.moving.list(&mut moving);
-        // Where it stopped: slots whose member is silent begin anew, and must not keep the others from their turn.
+        // Resume where the last call stopped. Transfers to an unresponsive target keep restarting
+        // and must not starve the others.
         let next = moving.partition_point(|&idx| idx < self.moving_next);
         moving.rotate_left(next);
         for idx in moving {
@@ -77,10 +80,10 @@ impl Replicas {
         }
     }
 
-    /// Begins the transfers that the map asks for, and ends those that stand still.
+    /// Drops stalled transfers and starts those that the map calls for.
     pub(super) fn begin_transfers(&mut self, now: Instant, slot: Slot, out: &mut Outbox) {
         self.drop_stalled(now, slot);
-        // What was kept for who follows no longer may hold up writes.
+        // Operations retained for a dropped follower may be filling the log and blocking writes.
         self.try_commit(slot, out);
         for _ in 0..FILLING_MAX {
             let Some(filling) = self.next_to_fill(slot) else { return };
@@ -88,19 +91,19 @@ impl Replicas {
         }
     }
 
-    /// A member that is to be filled and whose transfer has not begun. One that has begun needs no tick: thousands wait for
-    /// their turn to be sent.
+    /// Returns a transfer target whose transfer has not started. Started transfers need no ticks,
+    /// which matters because thousands can be queued.
     pub(super) fn next_to_fill(&self, slot: Slot) -> Option<TransferTarget> {
         let mut filling = self.view.map.slot(slot).filling.iter();
         let next = filling.find(|filling| {
-            // A7: a required member has everything, and would lose it.
+            // A7: a required member already has all data, and `TransferStart` would wipe it.
             !self.replica(slot).knows(filling.member)
                 && !self.requires(slot).any(|member| member == filling.member)
         });
         next.copied()
     }
 
-    /// A transfer whose member does not answer, or had no room, begins anew.
+    /// Drops transfers whose target is unresponsive or ran out of memory, so that they restart.
     fn drop_stalled(&mut self, now: Instant, slot: Slot) {
         let required = self.required(slot);
         let is_shard_full = self.tails.own >= self.tails_len_max;
@@ -109,11 +112,13 @@ impl Replicas {
         let is_full = replica.is_tail_full() || is_shard_full;
         let Some(primary) = &mut replica.primary else { return };
         let is_late = |since: Instant| now.since(since) >= TRANSFER_STALL;
-        // Whether the member of one that is not refused is there is found out at its end.
+        // Other transfers have no timeout. A dead target is detected when it fails to acknowledge
+        // `TransferDone`.
         primary.transfers.retain(|transfer| !transfer.refused_at.is_some_and(is_late));
         primary.followers.retain(|follower| {
             let is_behind = !follower.is_synced || follower.matched < last;
-            // What it lacks is kept for it alone. Writes wait for who answers, and may catch up, but not for who is silent.
+            // The log retains operations just for this follower. If the log is full, writes wait
+            // for a responsive follower, which may catch up, but not for an unresponsive one.
             let is_silent = now.since(follower.answered_at) > LATE;
             let is_dropped = is_behind && (is_late(follower.answered_at) || is_full && is_silent);
             required.contains(&follower.member) || !is_dropped
@@ -145,7 +150,7 @@ impl Replicas {
         out.messages.push((member, Message { slot, body }));
     }
 
-    /// Sends entries of one transfer while there are bytes left for it.
+    /// Sends entries of one transfer while the byte budget lasts.
     fn go_on(
         &mut self,
         now: Instant,
@@ -179,7 +184,7 @@ impl Replicas {
         }
     }
 
-    /// Ends a transfer: the member follows from the commit on.
+    /// Ends a transfer and makes its target a follower, starting from the commit position.
     fn finish_transfer(
         &mut self,
         now: Instant,
@@ -197,7 +202,7 @@ impl Replicas {
         let Some(primary) = &mut replica.primary else { return };
         let Transfer { member, transfer_id: stint, sid, parts, step_len, .. } =
             primary.transfers.remove(idx);
-        // A long value is on its way for a while before the end of the transfer arrives.
+        // A large value delays `TransferDone`, so extend the timeout by its transmission time.
         let under_way = Duration::from_micros((step_len / SLOW_RATE) as u64);
         primary.followers.push(Follower {
             member,
@@ -218,7 +223,8 @@ impl Replicas {
         self.agenda.await_answer(self.index(slot));
     }
 
-    /// There is a new connection to `member`; what was on its way may be lost, and is sent again at once.
+    /// Handles a new connection to `member`. Messages in flight may have been lost, so they are
+    /// sent again immediately.
     pub fn reconnected(&mut self, now: Instant, member: Member, out: &mut Outbox) {
         let mut busy = Vec::new();
         self.agenda.busy().list(&mut busy);
@@ -232,7 +238,7 @@ impl Replicas {
             let Some(primary) = &mut self.replica_mut(slot).primary else { continue };
             let count = primary.transfers.len() + primary.followers.len();
             primary.transfers.retain(|transfer| transfer.member != member);
-            // The end of its transfer was lost, or the answer to that.
+            // Drop a target whose `TransferDone` or its acknowledgment may have been lost.
             primary.followers.retain(|follower| {
                 let is_filled = follower.is_synced || follower.transfer_id == MapIdx(0);
                 follower.member != member || is_filled || is_required

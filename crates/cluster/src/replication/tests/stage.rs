@@ -1,6 +1,7 @@
-//! A few members with copies of one slot, whose every message and every news of the map goes when a test says so.
+//! A harness for directed tests: a few members replicate one slot, and the test decides when each
+//! message and each new map is delivered.
 //!
-//! At no time may two of them serve the slot.
+//! Every tick asserts that at most one member serves the slot.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use crate::map::{ClusterId, FOUNDER, Founding, Map, Settings};
 use crate::replication::message::{Body, Message, Stamp};
 use crate::timing::META_LEASE;
 
-/// The Raft term of every entry.
+/// The Raft term of every log entry.
 pub(super) const TERM: u64 = 2;
 const TICK: Duration = Duration::from_millis(10);
 const SHARDS: usize = 4096;
@@ -35,18 +36,18 @@ struct Node {
     heartbeats: Heartbeats,
 }
 
-/// The members, the map, and what is on its way.
+/// The members, the history of the map and the messages in flight.
 pub(super) struct Stage {
     pub(super) now: Instant,
     /// Every version of the map.
     maps: Vec<Arc<Map>>,
     nodes: BTreeMap<Member, Node>,
     mail: VecDeque<(Member, Member, Message)>,
-    /// Whom nothing reaches of whom.
+    /// Directed links (from, to) on which nothing is delivered.
     pub(super) cut: BTreeSet<(Member, Member)>,
-    /// Whom the metadata leader does not answer.
+    /// Members that cannot reach the metadata leader and so get no metadata lease.
     pub(super) unled: BTreeSet<Member>,
-    /// Whose copy is to fail a check.
+    /// Members whose replica is expected to fail an invariant check.
     spoilt: BTreeSet<Member>,
     released: BTreeMap<Ticket, Release>,
     tickets: u64,
@@ -56,7 +57,7 @@ fn slot() -> Slot {
     Slot::new(0).expect("the first")
 }
 
-/// Does and records what a primary executes.
+/// Applies a write to the node's store and appends it to the log, as a primary does.
 fn append(node: &mut Node, (key, value): (u64, u64), out: &mut Outbox) -> Seq {
     let effect = effect(key, value);
     node.store.apply(slot(), &effect).expect("there is room");
@@ -65,7 +66,7 @@ fn append(node: &mut Node, (key, value): (u64, u64), out: &mut Outbox) -> Seq {
 }
 
 impl Stage {
-    /// So many members in sync; the first is the primary.
+    /// Creates a stage with `members` in-sync members. The first is the primary.
     pub(super) fn of(members: u32) -> Self {
         let name = NodeName::new("n1").expect("a name");
         let settings = Settings { replicas: 3, ..Settings::STANDARD };
@@ -97,26 +98,27 @@ impl Stage {
         self.maps.last().expect("the first")
     }
 
-    /// What concerns the slot as it is now.
+    /// Returns a command batch for the slot, based on the newest map.
     pub(super) fn batch(&self) -> Batch {
         Batch { slots: SlotSet::from_iter([slot()]), as_of: self.map().idx }
     }
 
-    /// Commits a command; nobody is told.
+    /// Commits a command without delivering the new map to any member.
     pub(super) fn commit(&mut self, command: Command) {
         let mut map = (**self.map()).clone();
         map.apply(MapIdx(map.idx.0 + 1), TERM, &[command]);
         self.maps.push(Arc::new(map));
     }
 
-    /// The command that registers a process of a node after this incarnation.
+    /// Returns the command that registers a new process of `node` after incarnation `after`.
     pub(super) fn registration(&self, node: u32, after: u32) -> Command {
         let name = NodeName::new(&format!("n{node}")).expect("a name");
         let announced = announced(100 + self.maps.len() as u128);
         Command::Register { name, after: Incarnation(after), announced }
     }
 
-    /// Starts a process of a node, which registers after this incarnation; everybody is told.
+    /// Starts and registers a process of `node` after incarnation `after`, and delivers the new map
+    /// to all members.
     pub(super) fn start(&mut self, node: u32, after: u32) -> Member {
         self.commit(self.registration(node, after));
         let node = NodeId(node);
@@ -137,13 +139,13 @@ impl Stage {
         self.tell(me);
     }
 
-    /// Ends a process, and all that it sent and that did not arrive is lost.
+    /// Kills a process and drops its messages in flight.
     pub(super) fn kill(&mut self, member: Member) {
         self.nodes.remove(&member);
         self.mail.retain(|(from, ..)| *from != member);
     }
 
-    /// Has the slot given to one more member; everybody is told.
+    /// Makes `member` a transfer target and delivers the new map to all members.
     pub(super) fn fill(&mut self, member: Member) {
         self.commit_filling(&[member]);
         self.tell_all();
@@ -154,7 +156,7 @@ impl Stage {
         self.commit(Command::SetFilling { batch, members, term: TERM });
     }
 
-    /// Makes a backup the primary, as one that suspects the old one asks for; only it is told.
+    /// Commits a takeover by the backup `by` and delivers the new map only to that member.
     pub(super) fn take_over(&mut self, by: Member) {
         self.commit(Command::TakeOver { batch: self.batch(), by });
         self.tell(by);
@@ -168,7 +170,7 @@ impl Stage {
         self.tell_of(member, 0);
     }
 
-    /// Has a member act on the map of so many versions ago.
+    /// Makes `member` apply the map that is `versions_ago` versions older than the newest.
     pub(super) fn tell_of(&mut self, member: Member, versions_ago: usize) {
         let map = Arc::clone(&self.maps[self.maps.len() - 1 - versions_ago]);
         let now = self.now;
@@ -200,7 +202,7 @@ impl Stage {
         result
     }
 
-    /// Lets 10 ms pass: heartbeats go to and fro, and nothing else arrives.
+    /// Advances time by 10 ms. Heartbeats are exchanged, but no other message is delivered.
     pub(super) fn tick(&mut self) {
         self.now = self.now.after(TICK);
         let now = self.now;
@@ -222,7 +224,7 @@ impl Stage {
         assert!(self.nodes.values().filter(serves).count() <= 1, "two members serve one slot");
     }
 
-    /// Brings a heartbeat there, and its answer back.
+    /// Delivers a heartbeat and its reply.
     fn beat(&mut self, from: Member, to: Member, beat: Beat) {
         let Some(node) = self.nodes.get_mut(&to) else { return };
         if from == to || self.cut.contains(&(from, to)) {
@@ -236,7 +238,8 @@ impl Stage {
         }
     }
 
-    /// Delivers what is on its way and goes, and what comes of that.
+    /// Delivers the messages that `goes` selects, including those sent in response, until none is
+    /// left.
     pub(super) fn deliver(&mut self, goes: impl Fn(Member, Member, &Body) -> bool) {
         loop {
             let is_next = |(from, to, message): &(Member, Member, Message)| {
@@ -253,12 +256,13 @@ impl Stage {
         }
     }
 
-    /// Loses some of what is on its way.
+    /// Drops the messages in flight that `is_lost` selects.
     pub(super) fn lose(&mut self, is_lost: impl Fn(&Body) -> bool) {
         self.mail.retain(|(.., message)| !is_lost(&message.body));
     }
 
-    /// Has the operations that are on their way to a member come twice, and say something else the second time.
+    /// Delivers the operations in flight to `member` twice, with different contents the second
+    /// time, which invalidates its replica.
     pub(super) fn spoil(&mut self, member: Member) {
         let mut again: Vec<(Member, Member, Message)> =
             self.mail.iter().filter(|(_, to, _)| *to == member).cloned().collect();
@@ -273,13 +277,13 @@ impl Stage {
         assert!(self.spoilt.is_empty(), "the copy has failed a check");
     }
 
-    /// Has one member know that its connection to another was lost, and that there is a new one.
+    /// Notifies member `of` that its connection to `to` was lost and reestablished.
     pub(super) fn reconnect(&mut self, of: Member, to: Member) {
         let now = self.now;
         self.with(of, |node, out| node.replicas.reconnected(now, to, out));
     }
 
-    /// Has the acknowledgements that are under way say instead that there is no room.
+    /// Replaces every `Ack` in flight with `GaveUp`.
     pub(super) fn give_up(&mut self) {
         for (.., message) in &mut self.mail {
             if let Body::Ack { sid, .. } = message.body {
@@ -288,14 +292,14 @@ impl Stage {
         }
     }
 
-    /// What a primary proposes while additions are gathered.
+    /// Returns the proposals of the primary `by` while additions are deferred.
     pub(super) fn gather(&mut self, by: Member) -> Vec<Proposal> {
         let (now, mut proposals) = (self.now, Proposals::new());
         self.with(by, |node, _| node.replicas.propose(now, Additions::Gathered, &mut proposals));
         proposals.into_keys().collect()
     }
 
-    /// What a primary asks of the metadata now.
+    /// Returns the commands that `by` proposes now.
     pub(super) fn wanted(&mut self, by: Member) -> Vec<Command> {
         let (now, batch) = (self.now, self.batch());
         let mut proposals = Proposals::new();
@@ -311,7 +315,7 @@ impl Stage {
         proposals.into_keys().map(as_command).collect()
     }
 
-    /// Lets everything go its way for so many milliseconds.
+    /// Runs for `ms` milliseconds, delivering all messages and committing all proposals.
     pub(super) fn run(&mut self, ms: u64) {
         for _ in 0..ms / 10 {
             self.tick();
@@ -325,7 +329,7 @@ impl Stage {
         }
     }
 
-    /// Has the primary write; the answer may have to wait.
+    /// Executes a write on the primary `to`. The reply may have to wait for the commit.
     pub(super) fn write(&mut self, to: Member, key: u64, value: u64) -> Ticket {
         self.tickets += 1;
         let (now, ticket) = (self.now, Ticket(self.tickets));
@@ -337,19 +341,19 @@ impl Stage {
         ticket
     }
 
-    /// Has a primary hand over.
+    /// Requests that the primary `of` hand the slot over to `to`.
     pub(super) fn want_hand_over(&mut self, of: Member, to: Member) {
         let ver = self.map().slot(slot()).ver;
         self.with(of, |node, _| node.replicas.want(slot(), ver, Want::HandOver { to }));
     }
 
-    /// Has a member lend what it read, if it may.
+    /// Requests a hot-key lease from `by`.
     pub(super) fn lend(&mut self, by: Member) -> Option<Duration> {
         let now = self.now;
         self.with(by, |node, _| node.replicas.lend(slot(), now))
     }
 
-    /// Has a write wait for what a member lent.
+    /// Registers a write that waits for the hot-key leases of member `of`.
     pub(super) fn recall(&mut self, of: Member) {
         let now = self.now;
         self.with(of, |node, _| node.replicas.recall(slot(), now, true));
@@ -359,12 +363,12 @@ impl Stage {
         self.nodes[&to].replicas.may_write(slot(), self.now).is_ok()
     }
 
-    /// Has writes to a member wait while so many bytes of them are not committed.
+    /// Limits the uncommitted writes of member `of` to `len_max` bytes.
     pub(super) fn bound_tails(&mut self, of: Member, len_max: usize) {
         self.with(of, |node, _| node.replicas.bound_tails(len_max));
     }
 
-    /// Has a member evict a key, if it may.
+    /// Evicts a key on `by`, if that member may remove entries.
     pub(super) fn evict(&mut self, by: Member, key: u64) {
         let now = self.now;
         self.with(by, |node, out| {
@@ -374,12 +378,12 @@ impl Stage {
         });
     }
 
-    /// How a write was answered; `None`: it waits.
+    /// Returns the outcome of a write, or `None` if its reply is still waiting.
     pub(super) fn answer(&self, ticket: Ticket) -> Option<Release> {
         self.released.get(&ticket).copied()
     }
 
-    /// What a member answers within five seconds; `None`: it does not serve.
+    /// Reads a key from a member. Returns `None` if the member does not serve within five seconds.
     pub(super) fn read(&mut self, from: Member, key: u64) -> Option<u64> {
         for _ in 0..500 {
             let node = &self.nodes[&from];

@@ -1,44 +1,48 @@
-//! What goes wrong, and how often.
+//! Fault profiles for the randomized tests: which faults occur, and how often.
 
 use ringhold_types::prng::Prng;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Profile {
-    /// A fault begins when the one before is over and healed.
+    /// A fault begins only after the cluster has recovered from the previous one.
     OneFault,
-    /// They overlap.
+    /// Faults overlap.
     Chaos,
-    /// The same, and what is rare elsewhere may be common: each seed has its own [`Weather`].
+    /// Faults overlap, and each seed draws its own [`Weather`], so normally rare events can be
+    /// frequent.
     Storm,
-    /// The same; primaries evict, and who is not heard by the metadata leader, or stands still, is declared dead.
+    /// Like `Storm`, but primaries also evict, and members that are paused or cut off from the
+    /// metadata leader are declared dead.
     Outage,
-    /// One at a time, one soon after the other, and what members ask of the metadata may be late, or come twice.
+    /// Single faults in quick succession. Proposed commands may be delayed or duplicated.
     Lag,
-    /// A storm in which the messages about a slot overtake each other, as if each had a stream of its own.
+    /// Like `Storm`, but replication messages are also reordered, as if each had its own stream.
     Reorder,
-    /// Connections are reset again and again while slots move, and few clients write over what is missing.
+    /// Connections are reset repeatedly while slots migrate. There are few clients, so missing data
+    /// is rarely overwritten.
     Resets,
-    /// Nodes that live are taken for dead, also while they get no maps; few writes tell them that they were deposed.
+    /// Live nodes are suspected, sometimes while they receive no maps. Writes are rare, so a
+    /// deposed primary seldom learns of it from its backups.
     Refusals,
 }
 
-/// What may happen to a node, or between two.
+/// A fault that affects a node or a link.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Kill,
     Pause,
     Cut,
     Reset,
-    /// It does not reach who keeps the map.
+    /// The node cannot reach the map service.
     Unheard,
-    /// A connection to it is refused, and nothing else is wrong.
+    /// One connection to the node is refused although it is healthy.
     Refusal,
     /// All faults end.
     End,
 }
 
 impl Profile {
-    /// Each is as likely as the others.
+    /// Returns the faults to choose from uniformly. Repeating an entry increases its weight.
     pub(super) fn faults(self) -> &'static [Fault] {
         use Fault::{Cut, End, Kill, Pause, Refusal, Reset, Unheard};
         match self {
@@ -56,36 +60,37 @@ impl Profile {
     }
 }
 
-/// How often things happen that are rare in a network and a cluster at rest: once in so many times.
+/// The rates of rare events. A frequency N means a probability of 1 in N, and a pair is (frequency,
+/// maximum delay in ms) unless stated otherwise.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Weather {
-    /// A message is late, by up to so many ms; what is behind it on its connection waits.
+    /// Delay of a message, which also holds up later messages on its connection.
     pub(super) late: (u64, u64),
-    /// So is a message about a slot, and what is behind it does not wait; 0: never.
+    /// Delay of a replication message that later messages overtake. Frequency 0 means never.
     pub(super) overtaken: (u64, u64),
-    /// So is a new map.
+    /// Delay of a new map.
     pub(super) map_late: (u64, u64),
-    /// So is what a member asks of the metadata.
+    /// Delay of a proposed command.
     pub(super) command_late: (u64, u64),
-    /// What a member asks of the metadata comes twice.
+    /// Frequency with which a proposed command is duplicated.
     pub(super) command_twice: u64,
-    /// A slot is moved.
+    /// Frequency of slot migrations.
     pub(super) moves: u64,
-    /// A slot is handed over.
+    /// Frequency of handovers.
     pub(super) hand_over: u64,
-    /// Shards hear of a new connection after up to so many ms.
+    /// Maximum delay in ms before shards are notified of a new connection.
     pub(super) reconnect_ms: u64,
-    /// Bytes of slots' data that are sent with each tick.
+    /// Bytes of state transfer per tick.
     pub(super) transfer_len: isize,
-    /// Between two faults, in ms: at least this, and up to so much more.
+    /// Time between faults in ms: the minimum and the maximum random addition.
     pub(super) faults: (u64, u64),
-    /// From the end of one fault to the next, in ms, where they do not overlap.
+    /// Minimum time in ms from the end of one fault to the next, in profiles without overlap.
     pub(super) rest_ms: u64,
-    /// A primary evicts something; 0: never.
+    /// Frequency of evictions, or 0 for none.
     pub(super) evictions: u64,
-    /// How many clients there are.
+    /// Number of clients.
     pub(super) clients: usize,
-    /// A client writes.
+    /// Frequency with which a client request is a write.
     pub(super) writes: u64,
 }
 
@@ -107,7 +112,7 @@ impl Weather {
         writes: 2,
     };
 
-    /// That of one seed.
+    /// Draws the rates for one seed.
     pub(super) fn of(profile: Profile, prng: &mut Prng) -> Self {
         let mut any = |of: [u64; 4]| of[usize::try_from(prng.below(4)).expect("few")];
         match profile {

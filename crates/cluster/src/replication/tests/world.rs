@@ -1,8 +1,9 @@
-//! The nodes, the network between them, the place that keeps the map, and the clients.
+//! A discrete-event simulation of the nodes, their network, the map service and the clients.
 //!
-//! Clients count: an increment answers the number that it made, a read the number that there is. Two increments of one
-//! number, a number that is less than one answered before it was asked for, or an acknowledged number that is missing
-//! at the end is an anomaly; each generation of a slot is judged alone.
+//! Clients operate on counters: an increment returns the new value, and a read returns the current
+//! one. It is an anomaly if two increments return the same value, if a reply is lower than one that
+//! completed before its request began, or if an acknowledged value is missing at the end. Each
+//! generation of a slot is checked separately.
 
 mod faults;
 
@@ -30,13 +31,13 @@ use crate::map::view::{Leases, View};
 use crate::map::{ClusterId, Founding, Map, Settings};
 use crate::replication::message::{Message, Stamp};
 
-/// Each node has one shard of four slots.
+/// Each node runs a single shard, which holds four slots.
 const SHARDS: usize = 4096;
 const MS: u64 = 1_000_000;
-/// A tenth of the protocol's: a run is short.
+/// One tenth of the real durations, because runs are short.
 const META_LEASE: u64 = 1_000 * MS;
 const META_DEAD: u64 = 1_500 * MS;
-/// A key that nobody asks for, so that it may be evicted.
+/// A key that no client uses, so evicting it does not affect the checks.
 const EVICTED: u64 = KEYS;
 
 struct Node {
@@ -50,7 +51,7 @@ struct Node {
     is_paused: bool,
 }
 
-/// What a client asked.
+/// A client request in flight.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
     client: usize,
@@ -83,24 +84,25 @@ pub(super) struct World {
     profile: Profile,
     weather: Weather,
     map: Arc<Map>,
-    /// Of who leads the metadata.
+    /// The Raft term of the metadata leader.
     term: u64,
     nodes: BTreeMap<Member, Node>,
-    /// Pairs that cannot hear each other, in one direction.
+    /// Directed links (from, to) that are down.
     cut: BTreeSet<(NodeId, NodeId)>,
-    /// What was sent on an older connection is lost.
+    /// The current connection number of each link. Messages sent on an older connection are lost.
     connection: BTreeMap<(NodeId, NodeId), u64>,
-    /// Streams keep their order.
+    /// The latest arrival time on each link, which keeps its messages in order.
     arrives: BTreeMap<(NodeId, NodeId), u64>,
     dead: BTreeSet<NodeId>,
     answers: Answers,
-    /// Increments that may have been made: nobody was told that they were not.
+    /// Number of increments that may have taken effect, which excludes those reported as not
+    /// executed.
     executed: BTreeMap<(Slot, u64, Generation), u64>,
     clients: Vec<Option<Slot>>,
     tickets: u64,
-    /// When the metadata leader last heard a node.
+    /// When the metadata leader last heard from each node.
     heard_at: BTreeMap<NodeId, u64>,
-    /// Whom it does not hear.
+    /// Nodes that cannot reach the metadata leader.
     unheard: BTreeSet<NodeId>,
     healed_at: u64,
     is_healing: bool,
@@ -172,7 +174,7 @@ impl World {
         self.events.insert(self.number, what);
     }
 
-    /// A delay of up to so many ms, and once in so many a longer one.
+    /// Draws a delay of up to `short_ms`, or of up to `long_ms` with probability 1 in `once_in`.
     fn delay(&mut self, short_ms: u64, (once_in, long_ms): (u64, u64)) -> u64 {
         let bound = if self.prng.chance(1, once_in) { long_ms } else { short_ms };
         self.prng.below(bound * MS)
@@ -197,7 +199,7 @@ impl World {
         self.at(MS, What::Map(me, Arc::clone(&self.map)));
     }
 
-    /// Runs so many milliseconds.
+    /// Runs for `ms` milliseconds of virtual time.
     pub(super) fn run(&mut self, ms: u64) {
         let end = self.now + ms * MS;
         while let Some(&Reverse((at, number))) = self.queue.peek() {
@@ -213,7 +215,8 @@ impl World {
         self.now = end;
     }
 
-    /// Ends all faults, and sees that everything is well within so many milliseconds; checks what clients were told.
+    /// Ends all faults, asserts that the cluster recovers within `ms` milliseconds, and checks the
+    /// replies that clients received.
     pub(super) fn heal(&mut self, ms: u64) {
         self.is_healing = true;
         self.weather = Weather::CALM;
@@ -286,14 +289,16 @@ impl World {
         }
     }
 
-    /// With one fault at a time what a dead member has asked for does not arrive before others know that it is dead: it would be
-    /// a second fault.
+    /// Returns whether a command from a crashed member must wait until the map shows it as dead.
+    /// Committing it earlier would be a second fault, and the `Lag` profile allows only one at a
+    /// time.
     fn is_too_soon(&self, command: &Command) -> bool {
         let is_gone = |by: Member| !self.nodes.contains_key(&by) && self.map.is_alive(by);
         self.profile == Profile::Lag && command.by().is_some_and(is_gone)
     }
 
-    /// A paused process reads what has come when it goes on: its messages are delivered again a little later.
+    /// Returns whether a message reaches `to`. Messages to a paused process are dropped, and
+    /// retransmission delivers them after it resumes.
     fn is_delivered(&self, from: Member, to: Member, connection: u64) -> bool {
         let pair = (from.node, to.node);
         !self.cut.contains(&pair)
@@ -301,7 +306,7 @@ impl World {
             && self.nodes.get(&to).is_some_and(|node| !node.is_paused)
     }
 
-    /// Steps a node and carries out what it wants.
+    /// Runs `step` on a node and carries out its outputs.
     fn with(&mut self, me: Member, step: impl FnOnce(&mut Node, Instant, &mut Outbox)) {
         let now = Instant(self.now);
         let mut out = Outbox::default();
@@ -379,7 +384,7 @@ impl World {
         }
         if !map.is_alive(me) {
             self.end_process(me);
-            // Its process registers anew as soon as it can.
+            // The process registers again as soon as it can.
             if self.unheard.contains(&me.node) || self.profile != Profile::Outage {
                 self.dead.insert(me.node);
             } else {
@@ -404,7 +409,7 @@ impl World {
         if is_paused {
             return;
         }
-        // Who was declared dead is heard no longer.
+        // The leader ignores members that were declared dead.
         if !self.unheard.contains(&me.node) && self.map.is_alive(me) {
             self.heard_at.insert(me.node, self.now);
             self.nodes[&me].view.leases.hold_meta(Instant(self.now + META_LEASE));
@@ -484,13 +489,13 @@ impl World {
                 self.at(delay, What::Beat(me, peer, connection, beat));
             }
         }
-        // What was asked before may arrive still.
+        // An isolated node sends no new commands, but earlier ones may still arrive.
         if !self.unheard.contains(&me.node) {
             commands.into_iter().for_each(|command| self.propose(command));
         }
     }
 
-    /// Sends a command to who keeps the map, where it may arrive twice.
+    /// Sends a command to the map service, which may receive it twice.
     fn propose(&mut self, command: Command) {
         if self.prng.chance(1, self.weather.command_twice) {
             let delay = MS + self.delay(5, self.weather.command_late);
@@ -520,7 +525,8 @@ impl World {
         self.tell_all();
     }
 
-    /// Tells everybody of the newest map. Who is not heard hears of it from the others.
+    /// Sends the newest map to every node that can reach the leader. The others get it from their
+    /// peers.
     fn tell_all(&mut self) {
         let told = self.nodes.keys().filter(|member| !self.unheard.contains(&member.node));
         for member in told.copied().collect::<Vec<_>>() {
@@ -529,12 +535,13 @@ impl World {
         }
     }
 
-    /// Declares dead whom the metadata leader has not heard for long. Another may lead before it says so, and it again later.
+    /// Declares a member dead after a long silence. Sometimes the leader changes first, and the
+    /// command arrives late with the old term.
     fn declare_dead(&mut self, member: Member) {
         let command = Command::DeclareDead { member, term: Some(self.term) };
         if self.profile == Profile::Outage && self.prng.chance(1, 4) {
             self.term += 1;
-            // Who leads now counts silence afresh.
+            // A new leader restarts all timeouts.
             self.heard_at.values_mut().for_each(|at| *at = self.now);
             let delay = self.delay(5, self.weather.command_late);
             return self.at(delay, What::Propose(command));
@@ -542,7 +549,8 @@ impl World {
         self.commit(&command);
     }
 
-    /// Refills, resets what is lost, moves slots about.
+    /// Acts as the metadata leader: restores redundancy, resets lost slots and migrates slots at
+    /// random.
     fn on_meta(&mut self) {
         self.at(30 * MS, What::Meta);
         for member in self.map.members().collect::<Vec<_>>() {

@@ -1,4 +1,4 @@
-//! What goes wrong in a world, and how it ends.
+//! Fault injection and healing for the simulated world.
 
 use ringhold_types::id::{Member, NodeId};
 use ringhold_types::prng::Prng;
@@ -29,10 +29,11 @@ impl World {
         self.healed_at = self.now;
     }
 
-    /// Everything on its way between two nodes is lost, and they connect again.
+    /// Resets the connection from `a` to `b`, which drops its messages in flight.
     fn reset(&mut self, a: Member, b: Member) {
         *self.connection.entry((a.node, b.node)).or_default() += 1;
-        // The shards hear of it a little later, and may have sent something on the new one.
+        // The shards are notified after a delay, and may already have used the new connection by
+        // then.
         let delay = self.prng.below(self.weather.reconnect_ms * MS);
         self.at(delay, What::Reconnected(a, b));
     }
@@ -51,7 +52,7 @@ impl World {
         self.start(member);
     }
 
-    /// Ends a process, and has its clients go on; whether there was one.
+    /// Ends a process and lets its clients retry. Returns whether the process was running.
     pub(super) fn end_process(&mut self, member: Member) -> bool {
         let node = self.nodes.remove(&member);
         for asked in node.iter().flat_map(|node| node.tickets.values()) {
@@ -66,7 +67,8 @@ impl World {
 
     fn kill(&mut self, member: Member) {
         if self.profile == Profile::Lag && self.prng.chance(1, 2) {
-            // Its connections to the others end first, and it accuses them with its last tick.
+            // The node loses its peer connections first, and reports those peers as failed in its
+            // last tick.
             let heartbeats = &mut self.nodes.get_mut(&member).expect("it is there").heartbeats;
             self.map.members().for_each(|other| heartbeats.refused(other));
             self.on_tick(member);
@@ -133,7 +135,7 @@ impl World {
                     self.cut.insert((b.node, a.node));
                 }
                 if self.prng.chance(1, 4) {
-                    // As by a firewall that answers in the other's place.
+                    // Models a firewall that refuses connections on the peer's behalf.
                     self.nodes.get_mut(&b).expect("it is there").heartbeats.refused(a);
                 }
             }
