@@ -54,13 +54,13 @@ pub(super) struct Stage {
 }
 
 fn slot() -> Slot {
-    Slot::new(0).expect("the first")
+    Slot::new(0).expect("slot 0 exists")
 }
 
 /// Applies a write to the node's store and appends it to the log, as a primary does.
 fn append(node: &mut Node, (key, value): (u64, u64), out: &mut Outbox) -> Seq {
     let effect = effect(key, value);
-    node.store.apply(slot(), &effect).expect("there is room");
+    node.store.apply(slot(), &effect).expect("the test store accepts every effect");
     let executed = Executed { effect, touched: key + 1, stamp: Stamp::default() };
     node.replicas.append(slot(), executed, out)
 }
@@ -68,7 +68,7 @@ fn append(node: &mut Node, (key, value): (u64, u64), out: &mut Outbox) -> Seq {
 impl Stage {
     /// Creates a stage with `members` in-sync members. The first is the primary.
     pub(super) fn of(members: u32) -> Self {
-        let name = NodeName::new("n1").expect("a name");
+        let name = NodeName::new("n1").expect("the name is valid");
         let settings = Settings { replicas: 3, ..Settings::STANDARD };
         let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: 1 };
         let map = Map::founded(founding, name, *announced(1));
@@ -89,13 +89,13 @@ impl Stage {
             let member = stage.start(node, 0);
             stage.fill(member);
             stage.run(500);
-            assert!(stage.map().slot(slot()).isr.contains(&member), "it was filled");
+            assert!(stage.map().slot(slot()).isr.contains(&member), "the new member is in sync");
         }
         stage
     }
 
     pub(super) fn map(&self) -> &Arc<Map> {
-        self.maps.last().expect("the first")
+        self.maps.last().expect("there is at least one map")
     }
 
     /// Returns a command batch for the slot, based on the newest map.
@@ -112,7 +112,7 @@ impl Stage {
 
     /// Returns the command that registers a new process of `node` after incarnation `after`.
     pub(super) fn registration(&self, node: u32, after: u32) -> Command {
-        let name = NodeName::new(&format!("n{node}")).expect("a name");
+        let name = NodeName::new(&format!("n{node}")).expect("the name is valid");
         let announced = announced(100 + self.maps.len() as u128);
         Command::Register { name, after: Incarnation(after), announced }
     }
@@ -122,7 +122,7 @@ impl Stage {
     pub(super) fn start(&mut self, node: u32, after: u32) -> Member {
         self.commit(self.registration(node, after));
         let node = NodeId(node);
-        let member = self.map().node(node).expect("it is registered").member(node);
+        let member = self.map().node(node).expect("the node is registered").member(node);
         self.begin(member);
         self.tell_all();
         member
@@ -185,7 +185,7 @@ impl Stage {
     }
 
     fn with<R>(&mut self, who: Member, step: impl FnOnce(&mut Node, &mut Outbox) -> R) -> R {
-        let node = self.nodes.get_mut(&who).expect("it is alive");
+        let node = self.nodes.get_mut(&who).expect("the member is running");
         let mut out = Outbox::default();
         let result = step(node, &mut out);
         node.replicas.flush(self.now, &mut out);
@@ -193,7 +193,7 @@ impl Stage {
             match event {
                 Event::Release { ticket, release } => drop(self.released.insert(ticket, release)),
                 Event::Void { check, .. } => {
-                    assert!(self.spoilt.remove(&who), "the copy of {who} failed {check}");
+                    assert!(self.spoilt.remove(&who), "the replica on {who} failed check {check}");
                 }
                 Event::Ready { .. } | Event::Deposed { .. } => {}
             }
@@ -215,13 +215,13 @@ impl Stage {
                 node.replicas.tick(now, &mut node.store, out);
                 node.replicas.transfer(now, &mut (1 << 20), &mut node.store, out);
             });
-            let node = self.nodes.get_mut(&member).expect("it is alive");
+            let node = self.nodes.get_mut(&member).expect("the member is running");
             if let Some(beat) = node.heartbeats.tick(now, (node.replicas.view().map.idx, false)) {
                 members.iter().for_each(|&other| self.beat(member, other, beat));
             }
         }
         let serves = |node: &&Node| node.replicas.may_read(slot(), now).is_ok();
-        assert!(self.nodes.values().filter(serves).count() <= 1, "two members serve one slot");
+        assert!(self.nodes.values().filter(serves).count() <= 1, "two members serve the same slot");
     }
 
     /// Delivers a heartbeat and its reply.
@@ -246,7 +246,7 @@ impl Stage {
                 !self.cut.contains(&(*from, *to)) && goes(*from, *to, &message.body)
             };
             let Some(at) = self.mail.iter().position(is_next) else { return };
-            let (from, to, message) = self.mail.remove(at).expect("it is there");
+            let (from, to, message) = self.mail.remove(at).expect("the position is in range");
             let now = self.now;
             if self.nodes.contains_key(&to) {
                 self.with(to, |node, out| {
@@ -274,7 +274,7 @@ impl Stage {
         self.mail.extend(again);
         self.spoilt.insert(member);
         self.deliver(|_, to, _| to == member);
-        assert!(self.spoilt.is_empty(), "the copy has failed a check");
+        assert!(self.spoilt.is_empty(), "the replica failed an invariant check");
     }
 
     /// Notifies member `of` that its connection to `to` was lost and reestablished.
@@ -310,7 +310,7 @@ impl Stage {
             }
             Proposal::Resign => Command::Resign { batch: batch.clone(), by },
             Proposal::HandOver { to } => Command::HandOver { batch: batch.clone(), by, to },
-            Proposal::Remove { .. } => panic!("nobody wants this: {proposal:?}"),
+            Proposal::Remove { .. } => panic!("unexpected proposal: {proposal:?}"),
         };
         proposals.into_keys().map(as_command).collect()
     }

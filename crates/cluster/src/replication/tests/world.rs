@@ -126,7 +126,7 @@ impl World {
         let is_auto_reset = profile == Profile::Outage;
         let settings = Settings { replicas, is_auto_reset, ..Settings::STANDARD };
         let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
-        let name = |node: u32| NodeName::new(&format!("n{node}")).expect("a name");
+        let name = |node: u32| NodeName::new(&format!("n{node}")).expect("the name is valid");
         let map = Arc::new(Map::founded(founding, name(1), *announced(1)));
         let mut world = Self {
             now: 1_000 * MS,
@@ -209,7 +209,7 @@ impl World {
             self.queue.pop();
             self.now = at;
             self.digest = (self.digest ^ at ^ number).wrapping_mul(0x0100_0000_01B3);
-            let what = self.events.remove(&number).expect("it was put there");
+            let what = self.events.remove(&number).expect("every queued event is stored");
             self.step(what);
         }
         self.now = end;
@@ -225,8 +225,8 @@ impl World {
         for slot in slots() {
             let config = self.map.slot(slot).clone();
             let replicas = usize::from(self.map.settings.replicas).min(self.nodes.len());
-            assert_eq!(config.isr.len(), replicas, "slot {slot:?} is whole again: {config:?}");
-            let primary = &self.nodes[&config.primary.expect("a primary")];
+            assert_eq!(config.isr.len(), replicas, "slot {slot:?} is not fully replicated: {config:?}");
+            let primary = &self.nodes[&config.primary.expect("the slot has a primary")];
             assert_eq!(primary.replicas.role(slot), Role::Primary(Phase::Serving));
             for member in &config.isr {
                 let copy = &self.nodes[member];
@@ -234,7 +234,7 @@ impl World {
                     copy.store.values.get(&(slot, key)) == primary.store.values.get(&(slot, key))
                 };
                 let is_idle = copy.replicas.last(slot) == primary.replicas.last(slot);
-                assert!(!is_idle || (0..KEYS).all(same), "equal logs are equal states");
+                assert!(!is_idle || (0..KEYS).all(same), "replicas with equal logs have equal state");
             }
         }
         self.nodes.values().for_each(|node| node.replicas.check_invariants());
@@ -317,9 +317,9 @@ impl World {
         for event in out.events {
             match event {
                 Event::Release { ticket, release } => {
-                    released.push((node.tickets.remove(&ticket).expect("once each"), release));
+                    released.push((node.tickets.remove(&ticket).expect("each ticket is released once"), release));
                 }
-                Event::Void { slot, check } => panic!("{me} {slot:?} failed {check}"),
+                Event::Void { slot, check } => panic!("{me} {slot:?} failed check {check}"),
                 Event::Ready { .. } | Event::Deposed { .. } => {}
             }
         }
@@ -357,7 +357,7 @@ impl World {
 
     fn on_beat(&mut self, from: Member, to: Member, beat: Beat) {
         let now = Instant(self.now);
-        let node = self.nodes.get_mut(&to).expect("it is delivered to");
+        let node = self.nodes.get_mut(&to).expect("the receiver is running");
         let applied = node.view.map.idx;
         let leases = Arc::clone(&node.view.leases);
         match node.heartbeats.receive(now, (from, beat), &leases, || applied) {
@@ -402,7 +402,7 @@ impl World {
         });
     }
 
-    #[expect(clippy::too_many_lines, reason = "what a core does, in one place")]
+    #[expect(clippy::too_many_lines, reason = "models the controller's whole tick in one place")]
     fn on_tick(&mut self, me: Member) {
         let Some(is_paused) = self.nodes.get(&me).map(|node| node.is_paused) else { return };
         self.at(10 * MS, What::Tick(me));
@@ -428,7 +428,7 @@ impl World {
             }
         });
         let (now, at) = (Instant(self.now), self.now);
-        let node = self.nodes.get_mut(&me).expect("it was there");
+        let node = self.nodes.get_mut(&me).expect("the node is running");
         let idx = node.view.map.idx;
         let mut commands = Vec::new();
         let mut proposals = Proposals::new();
@@ -518,7 +518,7 @@ impl World {
             let is_silent = self.now - self.heard_at[&member.node] > META_DEAD;
             assert!(
                 map.is_alive(*member) || is_silent,
-                "{member} is heard, and dead by {command:?}"
+                "{command:?} declared {member} dead although it is responsive"
             );
         }
         self.map = Arc::new(map);

@@ -39,7 +39,7 @@ impl World {
     }
 
     pub(super) fn restart(&mut self, node: NodeId) {
-        let record = self.map.node(node).expect("it was there");
+        let record = self.map.node(node).expect("the node is registered");
         let (name, after) = (record.name.clone(), record.incarnation);
         let announced = announced(u128::from(self.number) << 8 | u128::from(node.0));
         let command = Command::Register { name, after, announced };
@@ -48,7 +48,7 @@ impl World {
             let delay = self.delay(5, self.weather.command_late);
             self.at(delay, What::Propose(command));
         }
-        let member = self.map.node(node).expect("it is there").member(node);
+        let member = self.map.node(node).expect("the node is registered").member(node);
         self.start(member);
     }
 
@@ -69,7 +69,7 @@ impl World {
         if self.profile == Profile::Lag && self.prng.chance(1, 2) {
             // The node loses its peer connections first, and reports those peers as failed in its
             // last tick.
-            let heartbeats = &mut self.nodes.get_mut(&member).expect("it is there").heartbeats;
+            let heartbeats = &mut self.nodes.get_mut(&member).expect("the member is running").heartbeats;
             self.map.members().for_each(|other| heartbeats.refused(other));
             self.on_tick(member);
         }
@@ -127,7 +127,7 @@ impl World {
             Fault::Kill => self.kill(a),
             Fault::Unheard => drop(self.unheard.insert(a.node)),
             Fault::Pause => {
-                self.nodes.get_mut(&a).expect("it is there").is_paused = true;
+                self.nodes.get_mut(&a).expect("the member is running").is_paused = true;
             }
             Fault::Cut if a != b => {
                 self.cut.insert((a.node, b.node));
@@ -136,14 +136,14 @@ impl World {
                 }
                 if self.prng.chance(1, 4) {
                     // Models a firewall that refuses connections on the peer's behalf.
-                    self.nodes.get_mut(&b).expect("it is there").heartbeats.refused(a);
+                    self.nodes.get_mut(&b).expect("the member is running").heartbeats.refused(a);
                 }
             }
             Fault::Reset if a != b => {
                 self.reset(a, b);
                 self.reset(b, a);
             }
-            Fault::Refusal => self.nodes.get_mut(&b).expect("it is there").heartbeats.refused(a),
+            Fault::Refusal => self.nodes.get_mut(&b).expect("the member is running").heartbeats.refused(a),
             Fault::Cut | Fault::Reset | Fault::End => self.end_faults(),
         }
     }
