@@ -1,12 +1,15 @@
-//! Load is moved from loaded to less loaded nodes.
+//! Load balancer: moves slots from heavily loaded nodes to lightly loaded ones.
 //!
-//! Every member tells the metadata leader what its slots cost ([`report`]). When a node has had more than its share for a while, the
-//! leader looks for a better distribution ([`scales`]): first by having backups take over, which moves no data, then by moving copies.
-//! What it decides is in the map: the owners that placement is to give some slots, and a record of why
-//! ([`record`]), to which the gain that was measured is added. So every node can tell it, and a new leader goes on from there.
+//! Every member reports the cost of its slots to the metadata leader ([`report`]). When a node has
+//! exceeded its share for some time, the leader searches for a better distribution ([`planner`]).
+//! It first tries promoting backups, which moves no data, and then moving replicas. The result is
+//! stored in the map as placement overrides and a decision record ([`crate::map::balancing`]), to
+//! which the measured outcome is added later. Any node can therefore report a decision, and a new
+//! leader continues from it.
 //!
-//! It does not oscillate: nothing is concluded before the slots that were moved have been measured anew where they are, a slot that was moved stays for a while, and it
-//! begins at a higher level than it stops at.
+//! Three rules prevent oscillation: the balancer waits until moved slots have been measured on
+//! their new nodes, a moved slot stays in place for a cooldown period, and the level that starts
+//! balancing is higher than the level that stops it.
 
 pub mod planner;
 pub mod report;
@@ -26,39 +29,43 @@ use crate::map::slot_set::SlotSet;
 use planner::LoadModel;
 use report::LoadReport;
 
-/// How often members tell their load.
+/// Interval between a member's load reports.
 pub const REPORT_EVERY: Duration = Duration::from_secs(2);
-/// Who has not told its load for so long has not told it.
+/// Age at which a load report is ignored.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
-/// Slots that the balancer moves, and of which none has got anywhere for so long, stay where they are: whoever was to have them may have no room.
+/// Time without progress after which a move is abandoned and its slots stay where they are. The
+/// target node may be out of memory.
 const STALLED: Duration = Duration::from_secs(60);
-/// Of so many decisions it counts how many hardly helped: for each, the next one waits for a cooldown longer. One about load is forgiven: it may have
-/// been made of a load that had only begun.
+/// Number of recent decisions checked for failures. Each decision that barely helped delays the
+/// next one by a further cooldown period. One failure about load is not counted, because it may
+/// have been based on a workload that had only just started.
 const TRIES: usize = 4;
-/// Unless the node with most has so much more than after the last one, or had after it than before.
+/// Rise in the busiest node's level that indicates a changed workload. Such a rise since the last
+/// decision cancels the backoff, and a decision followed by such a rise does not count as a
+/// failure.
 const WORSE: Level = 100;
-/// Between two looks at what was told.
+/// Interval between evaluations of the load reports.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// The balancer of one metadata leader.
+/// Balancer state for one metadata leader.
 #[derive(Debug)]
 pub struct Balancer {
     reports: BTreeMap<Member, (Instant, LoadReport)>,
-    /// The slots as they were at the last look.
+    /// The map at the last poll.
     map: Map,
-    /// Since when they are where they should be.
+    /// Time since which all slots have been in place.
     quiet_since: Instant,
-    /// Since when slots are to move and none does.
+    /// Time since which pending moves have made no progress.
     stalled_since: Option<Instant>,
-    /// Whether nodes came or went since the last decision.
+    /// Whether nodes have joined or left since the last decision.
     is_disturbed: bool,
-    /// Since when there is something to be made better.
+    /// Time since which load or memory use has been above its threshold.
     above_since: Option<Instant>,
     looked_at: Instant,
 }
 
 impl Balancer {
-    /// That of a leader elected now: it knows nothing yet.
+    /// Creates the balancer of a leader elected at `now`, with no load reports yet.
     #[must_use]
     pub fn new(now: Instant) -> Self {
         Self {
@@ -72,7 +79,8 @@ impl Balancer {
         }
     }
 
-    /// Takes what a member tells of its load. What cannot be true is as if nothing had been told.
+    /// Records a member's load report. An implausible report is dropped along with the member's
+    /// previous one.
     pub fn take(&mut self, now: Instant, member: Member, report: LoadReport) {
         if report.is_plausible() {
             self.reports.insert(member, (now, report));
@@ -81,7 +89,8 @@ impl Balancer {
         }
     }
 
-    /// Decides, if it is time and there is something to be made better.
+    /// Evaluates the reports if the poll interval has passed, and appends any decision or outcome
+    /// to `out`.
     pub fn look(&mut self, now: Instant, map: &Map, out: &mut Vec<Command>) {
         if now.since(self.looked_at) < LOOK_EVERY {
             return;
@@ -118,7 +127,7 @@ impl Balancer {
             return;
         };
         if let Some(last) = map.balancing.decisions.last().filter(|last| last.outcome.is_none()) {
-            // A leader that was elected since has not seen who came or went.
+            // A leader elected after the decision has not seen nodes join or leave.
             let has_gone = last.figures.iter().any(|it| map.taker(it.node).is_none());
             let outcome = match self.is_disturbed || has_gone {
                 true => Outcome::Disturbed,
@@ -137,10 +146,10 @@ impl Balancer {
         self.above_since = None;
         let is_in_vain =
             |cause: &Cause| waits_ms(&map.balancing, *cause, (scales.top(), now_ms)) > 0;
-        // A search takes a while: none is made for what would not be done.
+        // The search is expensive, so skip causes that are in backoff.
         let Some(cause) = scales.causes().find(|cause| !is_in_vain(cause)) else { return };
         let (decision, overrides) = scales.decide(cause, (map.balancing.next(), now_ms));
-        // Where memory cannot be relieved it is about load.
+        // If memory pressure cannot be relieved, `decide` falls back to balancing load.
         if decision.cause != cause && is_in_vain(&decision.cause) {
             return;
         }
@@ -156,7 +165,8 @@ impl Balancer {
         }
     }
 
-    /// What the wall clocks of half of the members say at least, in milliseconds: one may be wrong, and a leader without data tells no load itself.
+    /// Returns the median of the members' wall clocks, in milliseconds. A single clock may be
+    /// wrong, and a leader that holds no data sends no report of its own.
     fn wall_clock(&self, now: Instant) -> u64 {
         let clock = |(at, report): &(Instant, LoadReport)| {
             let past = u64::try_from(now.since(*at).as_millis()).unwrap_or(u64::MAX);
@@ -168,8 +178,10 @@ impl Balancer {
     }
 }
 
-/// For how many milliseconds more nothing is done for this cause, since what was done for it of late has hardly helped: what moves with a slot is told by a sample. `top`:
-/// the load that the node with most has now.
+/// Returns the remaining backoff for `cause`, in milliseconds.
+///
+/// The balancer backs off when its recent decisions barely helped, which can happen because slot
+/// costs are estimated from a sample. `top` is the current load level of the busiest node.
 #[must_use]
 pub fn waits_ms(balancing: &Balancing, cause: Cause, (top, now_ms): (Level, u64)) -> u64 {
     let is_try = |it: &&Decision| it.cause == cause && it.chosen.means != Means::Nothing;
@@ -177,9 +189,10 @@ pub fn waits_ms(balancing: &Balancing, cause: Cause, (top, now_ms): (Level, u64)
     let Some(last) = tries.peek().copied() else { return 0 };
     let has_failed = |it: &&Decision| match it.outcome {
         Some(Outcome::GivenUp) => true,
-        // Clients do something else since: that says nothing about the decision.
+        // The workload has changed, so the result does not reflect on the decision.
         Some(Outcome::Measured { level }) if level >= it.before().saturating_add(WORSE) => false,
-        // More is written while memory is relieved.
+        // Only load decisions are judged by their gain: writes continue while memory is being
+        // freed.
         Some(Outcome::Measured { level }) if cause == Cause::Load => {
             let gain = |level: Level| u64::from(it.before().saturating_sub(level));
             4 * gain(level) < gain(it.chosen.level)
@@ -195,21 +208,21 @@ pub fn waits_ms(balancing: &Balancing, cause: Cause, (top, now_ms): (Level, u64)
     let has_moved = failed.iter().any(|it| it.outcome != Some(Outcome::GivenUp));
     let forgiven = usize::from(cause == Cause::Load && has_moved);
     let failed = (failed.len() - forgiven) as u64;
-    // Giving up takes as long as that.
+    // Each failure also adds the time that it takes to abandon a stalled move.
     let stalled_ms = u64::try_from(STALLED.as_millis()).unwrap_or(u64::MAX);
     let wait_ms = (u64::from(balancing.tuning.cooldown_s) * 1000 + stalled_ms) * failed;
-    // Of a clock that went back, nobody knows how long ago it was.
+    // If the clock went backward, the age of the decision is unknown.
     if is_worse || now_ms < last.at_ms {
         return 0;
     }
     (last.at_ms + wait_ms).saturating_sub(now_ms)
 }
 
-/// The slots that were moved so lately that they stay.
+/// Returns the slots that were moved within the cooldown period and must not move again yet.
 #[must_use]
 pub fn resting(balancing: &Balancing, now_ms: u64) -> SlotSet {
     let cooldown = u64::from(balancing.tuning.cooldown_s) * 1000;
-    // Of a clock that went back, nobody knows how long ago it was.
+    // If the clock went backward, the age of the decision is unknown.
     let is_recent = |at_ms: u64| at_ms <= now_ms && now_ms - at_ms < cooldown;
     let recent = balancing.decisions.iter().filter(|decision| is_recent(decision.at_ms));
     let mut resting = SlotSet::default();
@@ -218,13 +231,14 @@ pub fn resting(balancing: &Balancing, now_ms: u64) -> SlotSet {
 }
 
 impl Map {
-    /// The present process of a node, if that takes data.
+    /// Returns the current incarnation of `node` if it is a live data node.
     fn taker(&self, node: NodeId) -> Option<Member> {
         let record = self.node(node).filter(|record| record.takes_data())?;
         Some(record.member(node))
     }
 
-    /// Whether `slot` is where the balancer wants it, as far as there are such nodes.
+    /// Returns whether `slot` is on the owners that the balancer chose, ignoring those that are no
+    /// longer data nodes.
     fn is_placed(&self, slot: Slot) -> bool {
         let config = self.slot(slot);
         let owners = self.balancing.owners_of(slot).iter();
@@ -233,7 +247,8 @@ impl Map {
             && owners.all(|owner| config.isr.contains(&owner))
     }
 
-    /// Has the slots of a decision that are not where they were to go stay where they are.
+    /// Abandons decision `number`: pins each slot that has not reached its target to its current
+    /// owners.
     pub(crate) fn give_up(&mut self, number: u64) {
         let decision = self.balancing.decisions.iter().find(|decision| decision.number == number);
         let Some(decision) = decision.filter(|decision| decision.outcome.is_none()) else { return };
@@ -249,7 +264,8 @@ impl Map {
         owners.iter().for_each(|(owners, slots)| balancing.place(slots, owners));
     }
 
-    /// The number of the last decision, if slots still wait for what it wants.
+    /// Returns the number of the last decision if some of its slots have not yet reached their
+    /// targets.
     fn under_way(&self) -> Option<u64> {
         let last = self.balancing.decisions.last().filter(|last| last.outcome.is_none())?;
         let mut slots = last.shifts.iter().flat_map(|shift| shift.slots.iter());
@@ -257,7 +273,8 @@ impl Map {
     }
 }
 
-/// Whether every slot has its copies, and those that the balancer placed are where it wants them.
+/// Returns whether every slot is fully replicated and every slot placed by the balancer has the
+/// chosen primary.
 fn is_at_rest(map: &Map) -> bool {
     let is_placed = |of: &crate::map::balancing::Override| {
         let wanted = of.owners.first().and_then(|node| map.taker(*node));

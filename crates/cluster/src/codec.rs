@@ -1,9 +1,10 @@
-//! The bytes of what nodes say to each other and of what a voter keeps on its disk.
+//! Binary encoding of peer messages and of the on-disk metadata log.
 //!
-//! Numbers are little-endian base-128 (LEB128) unless a type says otherwise; an enum is a byte and its fields; a list is
-//! its length and its members. Every decoder is bounded: a length is checked against the bytes that are left before
-//! anything is allocated, and bytes from outside never panic. One value has one encoding; a decoder refuses others
-//! where that is cheap to see.
+//! Integers are little-endian base 128 (LEB128) unless a type specifies otherwise. An enum is a tag
+//! byte followed by its fields, and a list is its length followed by its elements. Every decoder is
+//! bounded: it checks a length against the remaining input before it allocates, and no input makes
+//! it panic. Each value has one canonical encoding, and decoders reject others where the check is
+//! cheap.
 
 mod number;
 
@@ -18,28 +19,27 @@ use ringhold_types::id::{
 use ringhold_types::node::Weight;
 use ringhold_types::slot::Slot;
 
-/// Why bytes are not what they should be.
+/// A decoding error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Malformed {
-    /// They end in the middle of something.
+    /// The input ends in the middle of a value.
     Truncated,
-    /// A byte names no kind of this.
+    /// A tag byte matches no variant.
     Unknown {
-        /// What it should have been a kind of.
+        /// Name of the type being decoded.
         what: &'static str,
-        /// The byte.
         tag: u8,
     },
-    /// A number or a length is out of its range.
+    /// A number or length is out of range.
     OutOfRange {
-        /// What it is the number of.
+        /// Name of the value being decoded.
         what: &'static str,
     },
-    /// Text is not UTF-8.
+    /// A string is not valid UTF-8.
     NotText,
-    /// There are bytes after the end.
+    /// Input remains after the end of the value.
     Trailing {
-        /// How many.
+        /// Number of extra bytes.
         len: usize,
     },
 }
@@ -58,15 +58,15 @@ impl fmt::Display for Malformed {
 
 impl std::error::Error for Malformed {}
 
-/// Most of what nodes say to each other takes no more bytes.
+/// Initial buffer capacity, in bytes. Most peer messages fit in it.
 const USUAL_LEN: usize = 96;
 
-/// Appends its bytes.
+/// A value that can be encoded as bytes.
 pub trait Encode {
-    /// Appends this value's bytes to `out`.
+    /// Appends the encoding of this value to `out`.
     fn encode(&self, out: &mut Vec<u8>);
 
-    /// Its bytes.
+    /// Returns the encoding of this value in a new buffer.
     fn to_bytes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(USUAL_LEN);
         self.encode(&mut out);
@@ -74,20 +74,20 @@ pub trait Encode {
     }
 }
 
-/// Is made of bytes.
+/// A value that can be decoded from bytes.
 pub trait Decode: Sized {
-    /// Takes one value off the reader.
+    /// Decodes one value and advances the reader past it.
     ///
     /// # Errors
     ///
-    /// [`Malformed`]: the bytes are none of its encodings.
+    /// [`Malformed`] if the input is not a valid encoding.
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed>;
 
-    /// The value that `bytes` are, all of them.
+    /// Decodes a value that occupies all of `bytes`.
     ///
     /// # Errors
     ///
-    /// [`Malformed`]: the bytes are none of its encodings, or go on after it.
+    /// [`Malformed`] if the input is not a valid encoding or has trailing bytes.
     fn from_bytes(bytes: &[u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         let value = Self::decode(&mut reader)?;
@@ -98,33 +98,35 @@ pub trait Decode: Sized {
     }
 }
 
-/// Takes values off the front of some bytes.
+/// A cursor that decodes values from a byte slice.
 #[derive(Clone, Debug)]
 pub struct Reader<'a> {
     rest: &'a [u8],
-    /// What they are a part of, and where they end there.
+    /// The shared buffer that contains the input, and the offset at which the input ends.
     buffer: Option<(&'a Arc<Vec<u8>>, usize)>,
 }
 
 impl<'a> Reader<'a> {
-    /// A reader of `bytes`.
+    /// Creates a reader over `bytes`.
     #[must_use]
     pub const fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes, buffer: None }
     }
 
-    /// A reader of a part of a buffer, which values may share.
+    /// Creates a reader over a range of a shared buffer, so that decoded values can reference the
+    /// buffer.
     ///
     /// # Panics
     ///
-    /// When the buffer does not have that part.
+    /// If the range is out of bounds.
     #[must_use]
     pub fn of_buffer(buffer: &'a Arc<Vec<u8>>, part: Range<usize>) -> Self {
         let end = part.end;
         Self { rest: &buffer[part], buffer: Some((buffer, end)) }
     }
 
-    /// The buffer that may be shared, and where in it the reader is; `None`: it may not.
+    /// Returns the shared buffer and the reader's offset in it, or `None` if the input is not in a
+    /// shared buffer.
     #[must_use]
     pub const fn place(&self) -> Option<(&'a Arc<Vec<u8>>, usize)> {
         match self.buffer {
@@ -133,23 +135,23 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The number of bytes left.
+    /// Returns the number of unread bytes.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.rest.len()
     }
 
-    /// Whether no byte is left.
+    /// Returns whether all input has been read.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// The next `len` bytes.
+    /// Reads the next `len` bytes.
     ///
     /// # Errors
     ///
-    /// [`Malformed::Truncated`]: so many are not left.
+    /// [`Malformed::Truncated`] if fewer bytes remain.
     #[inline]
     pub fn take(&mut self, len: usize) -> Result<&'a [u8], Malformed> {
         let (taken, rest) = self.rest.split_at_checked(len).ok_or(Malformed::Truncated)?;
@@ -157,11 +159,11 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// The next `N` bytes.
+    /// Reads the next `N` bytes.
     ///
     /// # Errors
     ///
-    /// [`Malformed::Truncated`]: so many are not left.
+    /// [`Malformed::Truncated`] if fewer bytes remain.
     #[inline]
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], Malformed> {
         let (taken, rest) = self.rest.split_first_chunk().ok_or(Malformed::Truncated)?;
@@ -169,40 +171,40 @@ impl<'a> Reader<'a> {
         Ok(*taken)
     }
 
-    /// A length, and the bytes of that length.
+    /// Reads a length-prefixed byte string.
     ///
     /// # Errors
     ///
-    /// [`Malformed`]: truncated.
+    /// [`Malformed`] if the input is truncated.
     #[inline]
     pub fn bytes(&mut self) -> Result<&'a [u8], Malformed> {
         let len = self.count()?;
         self.take(len)
     }
 
-    /// The length of a list whose members take at least a byte each: never more than the bytes that are left.
+    /// Reads the length of a list whose elements take at least one byte each.
     ///
     /// # Errors
     ///
-    /// [`Malformed::Truncated`]: its members cannot be there.
+    /// [`Malformed::Truncated`] if the length exceeds the number of remaining bytes.
     #[inline]
     pub fn count(&mut self) -> Result<usize, Malformed> {
         let count = usize::try_from(u64::decode(self)?).map_err(|_| Malformed::Truncated)?;
         if count > self.rest.len() { Err(Malformed::Truncated) } else { Ok(count) }
     }
 
-    /// A list.
+    /// Reads a length-prefixed list.
     ///
     /// # Errors
     ///
-    /// [`Malformed`]: of its length or of one of its members.
+    /// [`Malformed`] if the length or an element is invalid.
     pub fn list<T: Decode>(&mut self) -> Result<Vec<T>, Malformed> {
         let count = self.count()?;
         (0..count).map(|_| T::decode(self)).collect()
     }
 }
 
-/// Appends a list: its length and its members.
+/// Appends a length-prefixed list.
 pub fn encode_list<'a, T: Encode + 'a>(
     members: impl ExactSizeIterator<Item = &'a T>,
     out: &mut Vec<u8>,
@@ -211,7 +213,7 @@ pub fn encode_list<'a, T: Encode + 'a>(
     members.for_each(|member| member.encode(out));
 }
 
-/// Appends a length and the bytes of that length.
+/// Appends a length-prefixed byte string.
 #[inline]
 pub fn encode_bytes(bytes: &[u8], out: &mut Vec<u8>) {
     (bytes.len() as u64).encode(out);
@@ -394,7 +396,7 @@ macro_rules! wrapped_numbers {
 }
 wrapped_numbers!(Epoch, Generation, Incarnation, MapIdx, NamespaceId, NodeId, Seq, Version);
 
-/// Bytes of a struct: those of its fields in the order named.
+/// Implements `Encode` and `Decode` for a struct, as its fields in the listed order.
 #[macro_export]
 macro_rules! encoded_struct {
     ($name:ident { $($field:ident),* $(,)? }) => {
@@ -415,7 +417,8 @@ macro_rules! encoded_struct {
 }
 pub use encoded_struct;
 
-/// Bytes of an enum: the byte that stands for the variant, and its fields in the order named.
+/// Implements `Encode` and `Decode` for an enum, as the variant's tag byte followed by its fields
+/// in the listed order.
 #[macro_export]
 macro_rules! encoded_enum {
     ($name:ident, $what:literal { $($tag:literal => $variant:ident $({ $($field:ident),* $(,)? })?),* $(,)? }) => {

@@ -1,4 +1,5 @@
-//! What nodes say to each other beside the operations of slots: heartbeats, the map, and what is asked of its leader.
+//! Control messages between nodes: heartbeats, map distribution, and requests to the metadata
+//! leader.
 
 use std::sync::Arc;
 
@@ -14,87 +15,82 @@ use crate::meta::message::MetaMessage;
 use crate::meta::observers::Committed;
 use crate::replication::Want;
 
-/// A message between two nodes that concerns no single slot.
+/// A message between two nodes that is not specific to one slot.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Control {
-    /// A heartbeat or its answer.
+    /// A peer heartbeat or its reply.
     Beat {
-        /// Which.
         beat: Beat,
     },
-    /// To the metadata leader: the sender is there. (`MetaHb`)
+    /// A heartbeat to the metadata leader (`MetaHb` in docs/design/replication.md).
     MetaBeat {
-        /// Its number.
+        /// Heartbeat number, echoed in the reply.
         id: u64,
-        /// Whom the sender does not hear as it should.
+        /// Peers that the sender suspects or reaches only through a relay.
         unheard: Suspicions,
-        /// The sender's map index: what it lacks is sent.
+        /// The sender's map index. The leader sends any newer entries.
         have: MapIdx,
     },
-    /// The leader's answer, given after a quorum confirmed that it leads.
+    /// The leader's reply to a metadata heartbeat, sent after a quorum has confirmed its
+    /// leadership.
     MetaAnswer {
-        /// The number of what it answers.
+        /// Number of the heartbeat being acknowledged.
         id: u64,
-        /// Its term.
+        /// The leader's Raft term.
         term: u64,
-        /// Whether who asked votes on the metadata, as the leader knows it.
+        /// Whether the leader considers the recipient a voter.
         is_voter: bool,
     },
-    /// Who leads the metadata?
+    /// Asks which member is the metadata leader.
     WhoLeads,
-    /// This member does, as far as the sender knows.
+    /// Names the metadata leader, as far as the sender knows.
     LeaderIs {
-        /// Its term.
+        /// The leader's Raft term.
         term: u64,
-        /// The member.
         leader: Member,
     },
-    /// The sender's map is of this index: what comes after it is wanted.
+    /// Requests the map changes after the sender's index.
     MapAsk {
-        /// The index; 0: it has none.
+        /// The sender's map index, or 0 if it has no map.
         have: MapIdx,
     },
-    /// Committed entries, each the one after the one before.
+    /// Consecutive committed log entries.
     MapEntries {
-        /// The entries.
         entries: Vec<Committed>,
     },
-    /// A whole map.
+    /// A full snapshot of the map.
     MapWhole {
-        /// The map.
         map: Arc<Map>,
     },
-    /// To the leader: a command to propose.
+    /// Asks the leader to propose a command.
     Propose {
-        /// The command.
         command: Command,
-        /// Whom the sender suspects, when that is why.
+        /// The suspected member, if the command results from a failure report.
         accused: Option<Member>,
     },
-    /// From the leader to a primary: what it wants of some slots.
+    /// A migration order from the leader to a primary.
     Wish {
-        /// What.
+        /// The requested action.
         want: Want,
-        /// Of which slots, in which map.
+        /// The affected slots, and the map index that the order is based on.
         batch: Batch,
     },
-    /// A message of the metadata log.
+    /// A Raft message of the metadata log.
     Raft {
-        /// The message.
         message: Box<MetaMessage>,
     },
-    /// To the metadata leader: what the sender's slots cost.
+    /// A load report to the metadata leader.
     Load {
-        /// The figures.
         report: Box<LoadReport>,
     },
-    /// To a process that wants to register: another live process has its name.
+    /// Rejects a registration because another live process has the same name.
     NameTaken,
-    /// To who asks for the map: the sender is starting too, and has none.
+    /// Reply to a map request from a node that is also starting and has no map yet.
     Starting {
-        /// What tells it from others that start; the greatest number: it founds no cluster.
+        /// Tie-breaker among starting nodes. The maximum value means that the sender will not
+        /// bootstrap a cluster.
         rank: u128,
-        /// Whether it is about to found one.
+        /// Whether the sender is about to bootstrap a cluster.
         is_candidate: bool,
     },
 }

@@ -1,9 +1,11 @@
-//! What the metadata leader does beside keeping the log: it judges accusations, declares the silent dead, gives slots
-//! that lost every copy a new start, brings each slot to the owners that placement wants (sections 8 to 10), and
-//! has load moved.
+//! Duties of the metadata leader other than replicating the log.
 //!
-//! It holds nothing that its successor would miss: what it measured begins afresh with each election, and what it wants
-//! follows from the map.
+//! The leader arbitrates failure reports, declares unresponsive members dead, resets slots that
+//! have lost every replica, migrates each slot to the owners that placement chose (sections 8 to
+//! 10), and runs the balancer.
+//!
+//! No state has to pass to the next leader: measurements restart at each election, and the targets
+//! are derived from the map.
 
 pub mod explain;
 mod migration;
@@ -31,40 +33,40 @@ use crate::testing::mutants::{Rule, without};
 use crate::timing::HEARTBEAT_PERIOD;
 use migration::Owning;
 
-/// A metadata lease that was granted so long ago is over by any clock (section 13).
+/// Time after which a granted metadata lease has expired on every node's clock (section 13).
 const LEASE_OVER: Duration = Duration::from_millis(10_800);
-/// Placement gives nothing to a member that was not heard for so long.
+/// Time without a heartbeat after which placement assigns no slots to a member.
 const ABSENT: Duration = Duration::from_secs(1);
-/// Between two looks at what slots lack.
+/// Interval between checks of slot placement.
 const LOOK: Duration = Duration::from_millis(50);
-/// A leader that is suspected gives way only when it was elected so long ago.
+/// Minimum time since its election before a suspected leader steps down.
 const SETTLED: Duration = HEARTBEAT_PERIOD.saturating_mul(10);
 
-/// A leader's wish to a primary, for slots of one configuration each.
+/// An order from the leader to a primary about a batch of slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MigrationOrder {
-    /// The primary.
+    /// The recipient.
     pub primary: Member,
-    /// What is wanted.
+    /// The requested action.
     pub want: Want,
-    /// Of which slots, as they are in the map of `as_of`.
+    /// The affected slots, as of map index `as_of`.
     pub batch: Batch,
 }
 
-/// What the leader wants done.
+/// Actions that the leader asks its caller to perform.
 #[derive(Debug, Default)]
 pub struct LeadOut {
-    /// To be proposed.
+    /// Commands to propose.
     pub commands: Vec<Command>,
-    /// To be sent to primaries; said again while they are not fulfilled.
+    /// Orders to send to primaries. They are repeated until they have been carried out.
     pub wishes: Vec<MigrationOrder>,
-    /// To be dialled: [`Lead::refused`] is to be told when that is refused.
+    /// Members to probe with a new connection. Call [`Lead::refused`] if the connection is refused.
     pub dials: BTreeSet<Member>,
-    /// Leadership is to go to the voter of this member.
+    /// The voter to transfer leadership to.
     pub abdicates_to: Option<Member>,
 }
 
-/// The leader of one term.
+/// State of the metadata leader for one Raft term.
 #[derive(Debug)]
 pub struct Lead {
     own: Member,
@@ -73,13 +75,13 @@ pub struct Lead {
     deaths: Deaths,
     owning: Owning,
     balancer: Balancer,
-    /// Members whose process is gone, and which the map has for alive still.
+    /// Members whose process has exited but which the map still lists as alive.
     gone: BTreeSet<Member>,
     looked_at: Option<Instant>,
 }
 
 impl Lead {
-    /// A leader elected now, in Raft term `term`, whose own member is `own`.
+    /// Creates the state of member `own`, elected leader at `now` in Raft term `term`.
     #[must_use]
     pub fn new(now: Instant, own: Member, term: u64) -> Self {
         Self {
@@ -94,37 +96,38 @@ impl Lead {
         }
     }
 
-    /// Its term.
+    /// Returns the leader's Raft term.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.term
     }
 
-    /// When it was elected.
+    /// Returns the time of the election.
     #[must_use]
     pub fn elected_at(&self) -> Instant {
         self.arbiter.elected_at()
     }
 
-    /// Whether it holds an accusation.
+    /// Returns whether a failure report is awaiting a decision.
     #[must_use]
     pub fn is_judging(&self) -> bool {
         self.arbiter.is_judging()
     }
 
-    /// When `member` was last heard; `None`: not since the election.
+    /// Returns the time of the last heartbeat from `member`, or `None` if none has arrived since
+    /// the election.
     #[must_use]
     pub fn heard_at(&self, member: Member) -> Option<Instant> {
         self.arbiter.heard_at(member)
     }
 
-    /// Whether `member` is heard now: within [`FRESH`].
+    /// Returns whether `member` has sent a heartbeat within [`FRESH`].
     #[must_use]
     pub fn is_heard(&self, now: Instant, member: Member) -> bool {
         self.arbiter.is_fresh(now, member)
     }
 
-    /// Takes a metadata heartbeat of `member`, which is out of contact with `unheard`.
+    /// Handles a metadata heartbeat from `member`, which lists the peers that it cannot reach.
     pub fn hear(
         &mut self,
         now: Instant,
@@ -136,24 +139,26 @@ impl Lead {
         self.arbiter.hear(now, (member, unheard), map, &mut out.commands);
     }
 
-    /// Notes that another process waits for the name of `member`, which then does not count among many that are silent.
+    /// Records that another process is waiting to register under the name of `member`. That member
+    /// then does not count toward a mass failure.
     pub fn note_claim(&mut self, now: Instant, member: Member) {
         self.deaths.claim(now, member);
     }
 
-    /// Who is silent for [`META_DEAD`] and waits for an operator to be declared dead: too many fell silent together, or it may serve
-    /// without a metadata lease.
+    /// Returns the members that have been unresponsive for [`META_DEAD`] but that only an operator
+    /// can declare dead, because too many failed at once or because they may be serving without a
+    /// metadata lease.
     #[must_use]
     pub fn undeclared(&self) -> &[Member] {
         &self.deaths.undeclared
     }
 
-    /// Takes what a member tells of its load.
+    /// Records a member's load report.
     pub fn take_load(&mut self, now: Instant, member: Member, report: LoadReport) {
         self.balancer.take(now, member, report);
     }
 
-    /// Takes an accusation: `command` is `by`'s, because it suspects `accused`.
+    /// Handles a failure report: member `by` requests `command` because it suspects `accused`.
     pub fn accuse(
         &mut self,
         now: Instant,
@@ -171,14 +176,17 @@ impl Lead {
         if let Ruling::Grant(command) = self.arbiter.accuse(now, (by, accused), command, map) {
             out.commands.push(*command);
         }
-        // Granted or held: whose process is gone, and does not merely stand still, is to be known.
+        // Whether the report was granted or is pending, probe the suspect to find out if its
+        // process has exited or is only stalled.
         if map.is_alive(accused) {
             out.dials.insert(accused);
         }
     }
 
-    /// Whether an operator's word, or the member's own, is enough to declare it dead: `by` is the member itself, it was let
-    /// go and holds nothing, or it was not heard for so long that every lease it may have had is over.
+    /// Returns whether a request from `by` is enough to declare `member` dead.
+    ///
+    /// That is the case if the member itself makes the request, if it is leaving and holds no
+    /// slots, or if it has been unresponsive for so long that all its leases have expired.
     #[must_use]
     pub fn may_go(&self, now: Instant, (by, member): (Member, Member), map: &Map) -> bool {
         let silent_since =
@@ -188,19 +196,19 @@ impl Lead {
             || now.since(silent_since) > LEASE_OVER
     }
 
-    /// Whether the process of `member` has refused a dial since it was last heard.
+    /// Returns whether `member` has refused a connection since its last heartbeat.
     #[must_use]
     pub fn is_refused(&self, member: Member) -> bool {
         self.gone.contains(&member)
     }
 
-    /// The process of `accused` refused the leader's dial.
+    /// Records that `accused` refused the leader's connection.
     pub fn refused(&mut self, accused: Member, out: &mut LeadOut) {
         self.gone.insert(accused);
         self.arbiter.refused(accused, &mut out.commands);
     }
 
-    /// Does what time brings; to be called every 10 ms. `voters`: the members that vote.
+    /// Runs the leader's periodic work. Call it every 10 ms. `voters` returns the current voters.
     pub fn tick(
         &mut self,
         now: Instant,
@@ -209,7 +217,7 @@ impl Lead {
         out: &mut LeadOut,
     ) {
         self.gone.retain(|member| map.is_alive(*member));
-        // The lateness of this very tick is judged before anybody is.
+        // Check whether this tick itself is late before judging any member.
         self.deaths.tick(now, map);
         self.arbiter.tick(now, map, &mut out.commands);
         out.abdicates_to = self.heir(now, map, voters);
@@ -229,11 +237,11 @@ impl Lead {
         self.balancer.look(now, map, &mut out.commands);
     }
 
-    /// Declares those dead whose process has ended and which hold nothing: no lease of theirs can matter any more, and until then they
-    /// pass for nodes that are there.
+    /// Declares dead the members whose process has exited and that hold no slots. Their leases no
+    /// longer matter, and they would otherwise still be listed as live nodes.
     fn declare_gone(&self, now: Instant, map: &Map, commands: &mut Vec<Command>) {
         if now.since(self.elected_at()) < FRESH {
-            // Nobody can have been heard for long.
+            // Too soon after the election to tell which members are unresponsive.
             return;
         }
         let is_over =
@@ -244,7 +252,8 @@ impl Lead {
         }
     }
 
-    /// Who is to lead instead, when two or more suspect this leader's member, or its node leaves.
+    /// Returns the voter that should take over leadership, if this leader's node is leaving or at
+    /// least two members suspect it.
     fn heir(
         &self,
         now: Instant,
@@ -269,10 +278,10 @@ impl Lead {
     }
 }
 
-/// Whether the member's node is to hold nothing any more.
+/// Returns whether the member's node is draining or leaving.
 fn is_leaving(map: &Map, member: Member) -> bool {
     map.node(member.node).is_some_and(|record| record.state.gives_up())
 }
 
-/// Slots grouped by what is to be done with them.
+/// Slots grouped by their next action.
 type Groups<K> = BTreeMap<K, SlotSet>;

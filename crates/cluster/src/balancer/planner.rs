@@ -1,11 +1,12 @@
-//! What the nodes bear, and how it could be better: a search on the figures of one moment.
+//! Models the load of each node from one set of reports and searches for a better slot assignment.
 //!
-//! How to share out slots so that the busiest node has least is a bin-packing problem, so this is a heuristic: first the heaviest slots
-//! that fit fill up the nodes that have less than their share, then the busiest node is relieved step by step, by one
-//! slot or by two, while each step helps.
+//! Minimizing the load of the busiest node is a bin-packing problem, so the search is a heuristic.
+//! First, nodes below their share receive the heaviest slots that fit. Then the busiest node sheds
+//! load in steps of one or two slot moves, for as long as each step helps.
 //!
-//! Many clients ask one node for everything, which sends on what others have. Such a node gains little when a slot leaves it, or nothing: it sends on the
-//! requests for that one as well. What it costs a node to have a slot is less by that (`LoadModel::cost`).
+//! Many clients send all requests to one node, which forwards those for other nodes' slots. Such a
+//! node gains little or nothing by giving up a slot, because it must then forward that slot's
+//! requests too. `LoadModel::cost` subtracts this forwarding cost from the cost of owning a slot.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,69 +25,75 @@ use crate::map::balancing::{
 };
 use crate::map::slot_set::SlotSet;
 
-/// The load of all slots and nodes together.
+/// Fixed-point value that represents the total load of the cluster.
 const WHOLE: u128 = 1_000_000_000_000;
-/// Parts of all operations are counted in so small ones that their product with a load has 64 bits: a search multiplies them a million times.
+/// Fixed-point precision of a slot's fraction of all operations. The product of a fraction and a
+/// load must fit in 64 bits, because a search computes it about a million times.
 const PART_BITS: u32 = 20;
 const LOAD_MAX: u64 = 1 << (63 - PART_BITS);
-/// A node's fair part of the load.
+/// Level of a node that has exactly its fair share of the load.
 const FAIR: Level = 1000;
-/// A step that makes the busiest node's part smaller by less than this is not worth its trouble.
+/// Minimum reduction in the busiest node's level that justifies a step.
 const STEP_MIN: Level = 10;
-/// Data is moved only if that makes it smaller by so much more.
+/// Minimum additional reduction that justifies moving data.
 const COPIES_MIN: Level = 30;
-/// The most steps of one search, and the slots of a node that each looks at.
+/// Maximum number of steps in one search, and of slots per node that a step considers.
 const STEPS_MAX: usize = 64;
 const LOOKED_AT_MAX: usize = 32;
-/// Who sends on less than one in so many requests of the cluster is taken for one who sends on so many.
+/// When forwarding cost is extrapolated, a node is assumed to forward at least one in this many of
+/// the cluster's requests.
 const SENT_ON_PARTS: u64 = 4;
-/// What a node sends on is told as a reason if it has so much for that.
+/// Level of forwarding load from which a decision lists better client routing as an alternative.
 const ELSEWHERE_MIN: Level = 100;
-/// A node with so much of its memory in use, in thousandths, is relieved, if another one has so much less.
+/// Memory use, in thousandths of the limit, at which data is moved off a node, provided that
+/// another node is lower by `MEMORY_APART`.
 const MEMORY_HIGH: Level = 900;
-/// It is relieved until it has so much in use, by as many decisions as that takes: else it would be as full again a moment later.
+/// Memory use at which data stops being moved off a node, which may take several decisions.
+/// Stopping earlier would let the node fill up again almost at once.
 const MEMORY_EASED: Level = 800;
 const MEMORY_APART: Level = 150;
-/// Then so many times as many slots are copied at a time: who waits for room evicts meanwhile.
+/// Multiplier of the per-decision slot limit under memory pressure. A full node keeps evicting
+/// entries until data has moved off it.
 const MEMORY_COPIES: u32 = 16;
 
-/// From how full a node is relieved: who was relieved a moment ago is until the end.
+/// Returns the memory level from which data is moved off a node. After a memory decision this is
+/// the lower level, so that the work is completed.
 fn memory_high(balancing: &Balancing) -> Level {
     let last = balancing.decisions.last().map(|decision| decision.cause);
     if last == Some(Cause::Memory) { MEMORY_EASED } else { MEMORY_HIGH }
 }
 
-/// A node that takes data.
+/// Load and memory use of one data node.
 #[derive(Clone, Debug)]
 struct NodeLoad {
     member: Member,
     zone: Arc<str>,
-    /// Its part of the load is to be in proportion to this.
+    /// The node's fair share of the load is proportional to this weight.
     weight: u64,
     load: u64,
-    /// The part of it that is for keys of others.
+    /// Part of `load` spent on forwarding requests to other nodes.
     elsewhere: u64,
-    /// What that would be if it had no slot and sent on everything that its clients ask for.
+    /// Estimated forwarding load if the node had no slots and forwarded every request.
     sent_on: u64,
     used: u64,
     limit: u64,
 }
 
-/// A slot, with what it costs its primary.
+/// A slot and its cost to its primary.
 #[derive(Clone, Debug)]
 struct Item {
     slot: Slot,
     load: u64,
-    /// Its part of all operations, of `1 << PART_BITS`.
+    /// The slot's fraction of all operations, out of `1 << PART_BITS`.
     part: u64,
     len: u64,
-    /// Indices of nodes, the primary first.
+    /// Node indices, primary first.
     owners: ArrayVec<usize, { REPLICAS_MAX as usize }>,
-    /// Whether it was moved a moment ago.
+    /// Whether the slot was moved recently and must not move again.
     stays: bool,
 }
 
-/// The nodes and slots of a cluster with what they cost.
+/// The nodes and slots of a cluster, with their costs.
 #[derive(Clone, Debug)]
 pub struct LoadModel {
     bearers: Vec<NodeLoad>,
@@ -94,32 +101,32 @@ pub struct LoadModel {
     weights: u64,
     loads: u64,
     is_busy: bool,
-    /// A node with so much of its memory in use is relieved.
+    /// Memory level from which data is moved off a node.
     memory_high: Level,
     tuning: Tuning,
-    /// The slots that placement was told the owners of.
+    /// Slots that have a placement override.
     placed: SlotSet,
 }
 
-/// What may still be copied.
+/// Remaining number of slots and bytes that a decision may copy.
 #[derive(Clone, Copy, Debug, Default)]
 struct Budget {
     slots: u32,
-    /// In bytes.
     len: u64,
 }
 
 impl Budget {
-    /// A slot of so many bytes is copied.
+    /// Charges the budget for one slot of `len` bytes.
     fn take(&mut self, len: u64) {
         (self.slots, self.len) = (self.slots - 1, self.len - len);
     }
 }
 
-/// A step of the search: this slot goes there, and makes another one go on from there, or back.
+/// One search step: moves slot `item` to node `to`, and optionally moves another slot off `to`,
+/// either to a third node or back to the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Step {
-    /// What the busiest of these nodes has after it.
+    /// Highest level among the affected nodes after the step.
     level: Level,
     item: usize,
     to: usize,
@@ -127,11 +134,11 @@ struct Step {
 }
 
 impl LoadModel {
-    /// Those of the nodes that take data; `stay`: slots that may not be moved.
+    /// Builds the model of the live data nodes. Slots in `stay` must not be moved.
     ///
     /// # Errors
     ///
-    /// The first node that has not told its load.
+    /// Returns the first node that has no report in `reports`.
     pub fn new(
         map: &Map,
         reports: &BTreeMap<Member, &LoadReport>,
@@ -162,7 +169,8 @@ impl LoadModel {
                 weight,
                 load: load_of(report.sum()),
                 elsewhere: load_of(report.elsewhere),
-                // It sends on what it does not have, and clients ask every node for the same. Of few requests that is not believed.
+                // Extrapolate from the requests forwarded now, assuming that clients send the same
+                // mix to every node. The lower bound guards against too small a sample.
                 sent_on: of(
                     load_of(report.elsewhere),
                     asked,
@@ -184,7 +192,7 @@ impl LoadModel {
             let config = map.slot(told.slot);
             let others = config.isr.iter().filter(|member| Some(**member) != config.primary);
             let others = others.filter_map(|member| index.get(member).copied());
-            // Who has handed it over since tells what it does not have.
+            // The report may list a slot that has been handed over since.
             if config.primary == Some(bearers[idx].member) {
                 items.push(Item {
                     slot: told.slot,
@@ -211,31 +219,31 @@ impl LoadModel {
         })
     }
 
-    /// What each node has.
+    /// Returns the load level of each node.
     pub fn levels(&self) -> impl Iterator<Item = (NodeId, Level)> + '_ {
         (0..self.bearers.len()).map(|idx| (self.bearers[idx].member.node, self.level(idx)))
     }
 
-    /// The part of a node's share that the requests of `slot` are.
+    /// Returns the load of `slot` in thousandths of its primary's fair share.
     #[must_use]
     pub fn level_of(&self, slot: Slot) -> Level {
         let item = self.items.iter().find(|item| item.slot == slot);
         item.map_or(0, |item| self.level_with(item.owners[0], item.load))
     }
 
-    /// Whether any node uses enough of a processor for load to matter.
+    /// Returns whether any node uses enough CPU for load balancing to matter.
     #[must_use]
     pub fn is_busy(&self) -> bool {
         self.is_busy
     }
 
-    /// What the node with most load has.
+    /// Returns the load level of the busiest node.
     #[must_use]
     pub fn top(&self) -> Level {
         self.level_by(Cause::Load)
     }
 
-    /// What the node with most has of what `cause` is about.
+    /// Returns the highest load level or memory level of any node, depending on `cause`.
     #[must_use]
     pub fn level_by(&self, cause: Cause) -> Level {
         (0..self.bearers.len()).map(|idx| self.level_of_node(cause, idx)).max().unwrap_or_default()
@@ -248,13 +256,13 @@ impl LoadModel {
         }
     }
 
-    /// What all nodes have beyond the goal.
+    /// Returns the sum, over all nodes, of the load above the target level.
     fn excess(&self) -> Level {
         let beyond = |(_, level): (NodeId, Level)| level.saturating_sub(self.tuning.goal);
         self.levels().map(beyond).fold(0, Level::saturating_add)
     }
 
-    /// What is to be made better now, if anything, the more urgent first.
+    /// Returns the current reasons to rebalance, most urgent first.
     pub fn causes(&self) -> impl Iterator<Item = Cause> {
         let is_full = self.crowded(self.memory_high).is_some();
         let memory = is_full.then_some(Cause::Memory);
@@ -265,7 +273,8 @@ impl LoadModel {
         self.is_busy && self.top() >= self.tuning.threshold
     }
 
-    /// The best way that is found, and the owners that slots are to have for it. `number` and `at_ms` are the decision's.
+    /// Searches for the best rebalancing plan and returns it with the placement overrides that
+    /// carry it out. `number` and `at_ms` are recorded in the decision.
     #[must_use]
     pub fn decide(&self, cause: Cause, (number, at_ms): (u64, u64)) -> (Decision, Vec<Override>) {
         let outcome = |scales: &Self, means| Alternative {
@@ -332,7 +341,7 @@ impl LoadModel {
         (decision, overrides)
     }
 
-    /// The part of the load that a node has with this, for its weight.
+    /// Returns the level that node `idx` would have with `load`, given its weight.
     fn level_with(&self, idx: usize, load: u64) -> Level {
         let (all, weight) = (u128::from(self.loads), u128::from(self.bearers[idx].weight));
         let level = u128::from(load) * u128::from(self.weights) * u128::from(FAIR) / (all * weight);
@@ -343,7 +352,8 @@ impl LoadModel {
         self.level_with(idx, self.bearers[idx].load)
     }
 
-    /// What a node bears more when it is the primary of this slot than when it is not.
+    /// Returns the extra load that node `idx` has as the slot's primary, compared with forwarding
+    /// the slot's requests.
     fn cost(&self, item: usize, idx: usize) -> u64 {
         let Item { load, part, .. } = self.items[item];
         load.saturating_sub((self.bearers[idx].sent_on * part) >> PART_BITS)
@@ -357,20 +367,21 @@ impl LoadModel {
         self.level_with(idx, self.bearers[idx].load.saturating_add(load))
     }
 
-    /// The part of its memory that a node uses.
+    /// Returns the memory use of node `idx`, in thousandths of its limit.
     fn fullness(&self, idx: usize) -> Level {
         let NodeLoad { used, limit, .. } = self.bearers[idx];
         let level = u128::from(used) * u128::from(FAIR) / u128::from(limit);
         Level::try_from(level).unwrap_or(Level::MAX)
     }
 
-    /// The node with most load, if that is more than it should be; `done`: of these nothing more is to be had.
+    /// Returns the busiest node outside `done`, if it is above the target level.
     fn busiest(&self, done: &BTreeSet<usize>) -> Option<usize> {
         let left = (0..self.bearers.len()).filter(|idx| !done.contains(idx));
         left.max_by_key(|&idx| self.level(idx)).filter(|&idx| self.level(idx) > self.tuning.goal)
     }
 
-    /// The slots of a node as primary that may move and cost something, with what that is.
+    /// Returns the movable slots with a nonzero cost whose primary is node `idx`, each with its
+    /// cost.
     fn movable(&self, idx: usize) -> Vec<(Reverse<u64>, usize)> {
         let items = self.items.iter().enumerate();
         let its = items.filter(|(_, it)| it.owners.first() == Some(&idx) && !it.stays);
@@ -378,14 +389,15 @@ impl LoadModel {
         costs.filter(|(Reverse(cost), _)| *cost > 0).collect()
     }
 
-    /// The same, the heaviest first.
+    /// Returns the movable slots of node `idx`, heaviest first.
     fn heaviest(&self, idx: usize) -> Vec<usize> {
         let mut heaviest = self.movable(idx);
         heaviest.sort_unstable();
         heaviest.into_iter().map(|(_, item)| item).collect()
     }
 
-    /// Gives a slot the primary `to`: one of its backups, or a node that takes the place of the one it leaves.
+    /// Makes `to` the slot's primary. If `to` is not already a backup, it replaces the old primary
+    /// as an owner.
     fn give(&mut self, item: usize, to: usize) {
         let from = self.items[item].owners[0];
         let (less, more) = (self.cost(item, from), self.cost(item, to));
@@ -402,7 +414,7 @@ impl LoadModel {
         self.bearers[to].load += more;
     }
 
-    /// Fills up the nodes below their share with slots of those above it, of which they have a copy.
+    /// Hands over slots from overloaded primaries to backups that are below their share.
     fn hand_over(&mut self) {
         let mut done = BTreeSet::new();
         while let Some(from) = self.busiest(&done) {
@@ -416,7 +428,8 @@ impl LoadModel {
         }
     }
 
-    /// The same with slots that they get a copy of, as many as may move; how many more may.
+    /// Copies slots from overloaded primaries to nodes that are below their share. Returns the
+    /// unused budget.
     fn copy(&mut self, mut left: Budget) -> Budget {
         let mut done = BTreeSet::new();
         while let Some(from) = self.busiest(&done) {
@@ -442,8 +455,9 @@ impl LoadModel {
         left
     }
 
-    /// Gives a slot to the one among `others` with least load, if neither has more, or the old primary less, than its share then. Whether that one still has too
-    /// much.
+    /// Moves a slot to the least loaded of `others`, unless that would put the new primary above
+    /// its share or the old primary below its share. Returns false, without moving it, if the old
+    /// primary has already reached the target level.
     fn fill_up(&mut self, item: usize, others: impl Iterator<Item = usize>) -> bool {
         let from = self.items[item].owners[0];
         if self.level(from) <= self.tuning.goal {
@@ -458,7 +472,8 @@ impl LoadModel {
         true
     }
 
-    /// Relieves the busiest nodes while a step helps, also by moving so much data.
+    /// Moves slots off the busiest nodes while a step helps, copying no more data than `left`
+    /// allows.
     fn improve(&mut self, mut left: Budget) {
         let mut done = BTreeSet::new();
         for _ in 0..STEPS_MAX {
@@ -479,13 +494,14 @@ impl LoadModel {
         }
     }
 
-    /// What one decision may move: so many times as many slots as at a time.
+    /// Returns the copy budget of one decision, with the slot limit multiplied by `times`.
     fn budget(&self, times: u32) -> Budget {
         let len = self.tuning.rate.saturating_mul(self.tuning.settle_s.into());
         Budget { slots: self.tuning.copies_max * times, len }
     }
 
-    /// The steps that there are from a node; with data, of at most so many bytes, if a number is given.
+    /// Lists the possible steps that move a slot off node `from`. With `len_max`, includes steps
+    /// that copy a slot of up to that many bytes.
     fn steps(&self, from: usize, len_max: Option<u64>) -> impl Iterator<Item = Step> {
         let mut steps = Vec::new();
         let mut of_others: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
@@ -522,7 +538,8 @@ impl LoadModel {
         steps.into_iter()
     }
 
-    /// Whether `to` can take the place of the owner at `at`: it has room, and no other copy is in its zone that was not before.
+    /// Returns whether `to` can replace the owner at position `at`: it must have enough free
+    /// memory, and the move must not newly put two replicas in one zone.
     fn has_place(&self, item: usize, at: usize, to: usize) -> bool {
         let Item { owners, len, .. } = &self.items[item];
         let zone_of = |idx: usize| &self.bearers[idx].zone;
@@ -534,7 +551,8 @@ impl LoadModel {
         !owners.contains(&to) && has_zone && has_room
     }
 
-    /// The fullest node, if its memory is nearly used up, and the emptiest, if that has room.
+    /// Returns the fullest and the emptiest node, if the fullest has reached memory level `from`
+    /// and the emptiest is sufficiently lower.
     fn crowded(&self, from: Level) -> Option<(usize, usize)> {
         let nodes = || 0..self.bearers.len();
         let full = nodes().max_by_key(|&idx| self.fullness(idx))?;
@@ -543,8 +561,8 @@ impl LoadModel {
         (most >= from && self.fullness(free) + MEMORY_APART <= most).then_some((full, free))
     }
 
-    /// The same with copies of the largest slots moved from the fullest node to where there is room; copies that only follow go first, since they take
-    /// no load with them.
+    /// Returns the model after moving the largest slots from the fullest node to the emptiest.
+    /// Backup replicas move first, because they take no request load with them.
     fn relieved(&self) -> Self {
         let mut scales = self.clone();
         let mut left = self.budget(MEMORY_COPIES);
@@ -583,7 +601,7 @@ impl LoadModel {
         scales
     }
 
-    /// The slots whose data is elsewhere than in `before`, as they were and are.
+    /// Returns the slots that have gained an owner since `before`, as (old, new) pairs.
     fn moved_from<'s>(&'s self, before: &'s Self) -> impl Iterator<Item = (&'s Item, &'s Item)> {
         let has_moved = |(old, new): &(&Item, &Item)| {
             new.owners.iter().any(|owner| !old.owners.contains(owner))
@@ -591,7 +609,8 @@ impl LoadModel {
         before.items.iter().zip(&self.items).filter(has_moved)
     }
 
-    /// What placement has to be told for these shifts. Where nobody asks for a slot any more that it was told of before, it decides again.
+    /// Returns the placement overrides that carry out `shifts`. Also clears the overrides of slots
+    /// that no longer receive requests.
     fn overrides(&self, before: &Self, shifts: &[Shift]) -> Vec<Override> {
         let mut overrides: BTreeMap<ArrayVec<NodeId, { REPLICAS_MAX as usize }>, SlotSet> =
             BTreeMap::new();
@@ -603,7 +622,7 @@ impl LoadModel {
                 continue;
             }
             let is_copied = new.owners.iter().any(|owner| !old.owners.contains(owner));
-            // Where only the primary changes, the other copies are placement's.
+            // If only the primary changes, placement still chooses the backups.
             let named = if is_copied { new.owners.len() } else { 1 };
             let owners = new.owners.iter().take(named);
             let owners = owners.map(|&owner| self.bearers[owner].member.node).collect();
@@ -615,7 +634,7 @@ impl LoadModel {
         overrides.into_iter().map(|(owners, slots)| Override { owners, slots }).collect()
     }
 
-    /// Which slots go from whom to whom.
+    /// Returns the slot moves since `before`, grouped by source and destination.
     fn shifts(&self, before: &Self) -> Vec<Shift> {
         let mut shifts: BTreeMap<(NodeId, NodeId, bool), SlotSet> = BTreeMap::new();
         let node = |idx: usize| self.bearers[idx].member.node;
@@ -635,7 +654,8 @@ impl LoadModel {
         shifts.into_iter().map(shift).take(NAMED_MAX).collect()
     }
 
-    /// The heaviest slot of the busiest node, if that still has too much, and half of it or more is this slot's.
+    /// Returns the heaviest slot of the busiest node, if that node is still overloaded and the slot
+    /// causes at least half of its load.
     fn obstacle(&self, cause: Cause) -> Option<Slot> {
         let busiest = self.busiest(&BTreeSet::new()).filter(|_| cause == Cause::Load)?;
         let its = self.items.iter().filter(|item| item.owners[0] == busiest);
@@ -645,13 +665,13 @@ impl LoadModel {
     }
 }
 
-/// `amount` × `part` / `whole`; 0 where there is no whole.
+/// Returns `amount` × `part` / `whole`, or 0 if `whole` is 0.
 fn of(amount: u64, part: u64, whole: u64) -> u64 {
     let product = u128::from(amount) * u128::from(part);
     product.checked_div(u128::from(whole)).map_or(0, |it| u64::try_from(it).unwrap_or(u64::MAX))
 }
 
-/// The part that `cost` has of `whole`.
+/// Returns `cost` as a fixed-point fraction of `whole`, with the metrics weighted by `mix`.
 fn load(mix: Mix, cost: Cost, whole: Cost) -> u64 {
     let measures = [
         (mix.cpu, cost.cpu, whole.cpu),
@@ -666,7 +686,8 @@ fn load(mix: Mix, cost: Cost, whole: Cost) -> u64 {
     u64::try_from(sum / weights.max(1)).unwrap_or(u64::MAX)
 }
 
-/// The weights of nodes, less where a node can do less for its weight than most.
+/// Returns the node weights, scaled down for nodes whose CPU capacity per unit of weight is below
+/// the median.
 fn capable(weights: &[u64], reports: &[&LoadReport]) -> Vec<u64> {
     let capacity = |(weight, report): (&u64, &&LoadReport)| {
         u64::from(report.capacity) * 1_000_000 / (*weight).max(1)

@@ -1,24 +1,24 @@
-//! What a member tells the metadata leader of its load.
+//! The load report that each member sends to the metadata leader.
 
 use ringhold_types::slot::Slot;
 
 use crate::codec::encoded_struct;
 
-/// What requests cost.
+/// Resource use of a set of requests, as rates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Cost {
-    /// Processor time, in nanoseconds a second.
+    /// CPU time, in nanoseconds per second.
     pub cpu: u64,
-    /// Bytes of requests and answers a second.
+    /// Request and reply bytes per second.
     pub bytes: u64,
-    /// Requests in a thousand seconds.
+    /// Requests per 1,000 seconds.
     pub operations: u64,
 }
 
 encoded_struct!(Cost { cpu, bytes, operations });
 
 impl Cost {
-    /// Both together.
+    /// Returns the saturating sum of two costs.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -29,49 +29,48 @@ impl Cost {
     }
 }
 
-/// What one slot costs its primary.
+/// The cost of one slot to its primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SlotCost {
-    /// The slot.
     pub slot: Slot,
-    /// Its requests.
+    /// Cost of the slot's requests.
     pub cost: Cost,
-    /// The memory that its entries take, in bytes.
+    /// Memory used by the slot's entries, in bytes.
     pub len: u64,
 }
 
 encoded_struct!(SlotCost { slot, cost, len });
 
-/// The load of a member.
+/// The load and memory use of one member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LoadReport {
-    /// The member's wall clock, in milliseconds since 1970.
+    /// The member's wall clock, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// What its threads can use of the machine, in thousandths of a processor.
+    /// CPU available to the member's threads, in thousandths of a core.
     pub capacity: u32,
-    /// The memory that entries take, in bytes.
+    /// Memory used by entries, in bytes.
     pub used: u64,
-    /// The memory that they may take.
+    /// Memory limit for entries, in bytes.
     pub limit: u64,
-    /// Requests that are about no slot, or about slots of others.
+    /// Cost of requests that touch no slot or only other members' slots.
     pub rest: Cost,
-    /// The part of `rest` that is about slots of others: what it sends on.
+    /// Part of `rest` spent on forwarding requests to other members.
     pub elsewhere: Cost,
-    /// The slots that it is the primary of and that cost something, in ascending order.
+    /// Slots with a nonzero cost that this member is the primary of, in ascending order.
     pub slots: Vec<SlotCost>,
 }
 
 encoded_struct!(LoadReport { at_ms, capacity, used, limit, rest, elsewhere, slots });
 
 impl LoadReport {
-    /// All its requests together.
+    /// Returns the total cost of the member's requests.
     #[must_use]
     pub fn sum(&self) -> Cost {
         self.slots.iter().fold(self.rest, |sum, of| sum.and(of.cost))
     }
 
-    /// Whether it can be true: nobody uses much more of a processor than there is. (A clock that jumped, a counter that began
-    /// anew.)
+    /// Returns whether the report is sorted and claims at most twice the available CPU. A clock
+    /// jump or a counter reset can produce a report that claims more.
     #[must_use]
     pub fn is_plausible(&self) -> bool {
         let most = u64::from(self.capacity).saturating_mul(2_000_000);

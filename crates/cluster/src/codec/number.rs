@@ -1,11 +1,12 @@
-//! Numbers in little-endian base 128 (LEB128), eight bytes at a time: every message has a dozen, half of them long.
+//! LEB128 (little-endian base 128) integers, processed eight bytes at a time. A typical message has
+//! a dozen integers, and half of them take several bytes.
 
 use super::{Malformed, Reader};
 
-/// The bit of each byte that says that more follow.
+/// The continuation bit of each byte.
 const MORE: u64 = 0x8080_8080_8080_8080;
 
-/// Appends a number of more than seven bits.
+/// Appends an integer of more than seven bits.
 #[inline(never)]
 pub(super) fn encode_long(value: u64, out: &mut Vec<u8>) {
     let bits = u64::BITS - value.leading_zeros();
@@ -13,14 +14,14 @@ pub(super) fn encode_long(value: u64, out: &mut Vec<u8>) {
     if len > 8 {
         return encode_any(value, out);
     }
-    // Of each byte but the last.
+    // Set the continuation bit in every byte except the last.
     let more = MORE & !(u64::MAX << (8 * (len - 1)));
     let end = out.len() + len as usize;
     out.extend_from_slice(&(spread(value) | more).to_le_bytes());
     out.truncate(end);
 }
 
-/// Takes a number of more than one byte, or finds that there is none.
+/// Decodes a multi-byte integer, or fails if the input is not a valid one.
 #[inline(never)]
 pub(super) fn decode_long(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
     let Some((first, _)) = reader.rest.split_first_chunk() else { return decode_any(reader) };
@@ -29,7 +30,7 @@ pub(super) fn decode_long(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
     if ends == 0 {
         return decode_any(reader);
     }
-    // Those of the bytes up to the first that says that none follows.
+    // Number of bits up to and including the first byte without a continuation bit.
     let bits = ends.trailing_zeros() + 1;
     let own = word & (u64::MAX >> (u64::BITS - bits));
     if own >> (bits - 8) == 0 {
@@ -39,21 +40,21 @@ pub(super) fn decode_long(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
     Ok(gather(own))
 }
 
-/// The lowest 56 bits, seven in each byte.
+/// Spreads the low 56 bits of `value` over eight bytes, seven bits per byte.
 const fn spread(value: u64) -> u64 {
     let halves = value & 0x0FFF_FFFF | (value & 0x00FF_FFFF_F000_0000) << 4;
     let fourths = halves & 0x0000_3FFF_0000_3FFF | (halves & 0x0FFF_C000_0FFF_C000) << 2;
     fourths & 0x007F_007F_007F_007F | (fourths & 0x3F80_3F80_3F80_3F80) << 1
 }
 
-/// The number that the lowest seven bits of each byte are.
+/// Packs the low seven bits of each byte into one integer.
 const fn gather(bytes: u64) -> u64 {
     let fourths = bytes & 0x007F_007F_007F_007F | (bytes & 0x7F00_7F00_7F00_7F00) >> 1;
     let halves = fourths & 0x0000_3FFF_0000_3FFF | (fourths & 0x3FFF_0000_3FFF_0000) >> 2;
     halves & 0x0FFF_FFFF | (halves & 0x0FFF_FFFF_0000_0000) >> 4
 }
 
-/// The same of any number, byte by byte.
+/// Slow path: encodes any integer one byte at a time.
 fn encode_any(value: u64, out: &mut Vec<u8>) {
     let mut rest = value;
     loop {
@@ -66,7 +67,7 @@ fn encode_any(value: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// The same of any bytes, one by one.
+/// Slow path: decodes any input one byte at a time.
 fn decode_any(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
     let mut value = 0u64;
     for shift in (0..u64::BITS).step_by(7) {

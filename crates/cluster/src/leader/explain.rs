@@ -1,4 +1,5 @@
-//! Why a slot is where it is: what the ring alone says of it, and what came before that.
+//! Explains a slot's placement: its owners according to the ring alone, and the rule that overrode
+//! them.
 
 use ringhold_ring::node::Node;
 use ringhold_ring::points::natural_owners;
@@ -8,8 +9,11 @@ use ringhold_types::slot::Slot;
 use super::migration::ring_node;
 use crate::map::Map;
 
-/// The owners that `slot` would have if the ring alone decided, the primary first: the next nodes clockwise that take data.
-/// Placement also evens out shares, and leaves copies where they are. It makes a ring: nothing for a hot path.
+/// Returns the owners that `slot` would have by ring order alone: the next data nodes clockwise,
+/// primary first.
+///
+/// Actual placement also equalizes shares and avoids moving replicas. This function builds a ring,
+/// so do not call it on a hot path.
 #[must_use]
 pub fn natural(map: &Map, slot: Slot) -> Vec<Member> {
     let takers: Vec<_> =
@@ -20,7 +24,7 @@ pub fn natural(map: &Map, slot: Slot) -> Vec<Member> {
     takers.map(|(id, record)| record.member(*id)).collect()
 }
 
-/// Why `slot` is where it is, for people, given its [`natural`] owners.
+/// Returns a human-readable explanation of the placement of `slot`, given its [`natural`] owners.
 #[must_use]
 pub fn reason(map: &Map, slot: Slot, natural: &[Member]) -> String {
     let config = map.slot(slot);
