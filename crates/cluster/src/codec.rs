@@ -47,11 +47,11 @@ pub enum Malformed {
 impl fmt::Display for Malformed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Truncated => f.write_str("the bytes end in the middle of a message"),
-            Self::Unknown { what, tag } => write!(f, "{tag} is no kind of {what}"),
+            Self::Truncated => f.write_str("message is truncated"),
+            Self::Unknown { what, tag } => write!(f, "unknown {what} tag {tag}"),
             Self::OutOfRange { what } => write!(f, "{what} out of range"),
-            Self::NotText => f.write_str("text is not UTF-8"),
-            Self::Trailing { len } => write!(f, "{len} bytes follow the end of a message"),
+            Self::NotText => f.write_str("string is not valid UTF-8"),
+            Self::Trailing { len } => write!(f, "{len} trailing bytes after the end of the message"),
         }
     }
 }

@@ -105,7 +105,7 @@ mod tests {
                 all.resize(plain.len() + behind, 0xFF);
                 let mut reader = Reader::new(&all);
                 assert_eq!(u64::decode(&mut reader), Ok(value));
-                assert_eq!(reader.len(), behind, "what follows {value} is left");
+                assert_eq!(reader.len(), behind, "the bytes after {value} stay unread");
             }
         }
     }

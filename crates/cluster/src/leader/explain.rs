@@ -37,18 +37,19 @@ pub fn reason(map: &Map, slot: Slot, natural: &[Member]) -> String {
         natural.iter().filter(|member| !config.isr.contains(member)).copied().collect();
     let first = natural.first().filter(|first| config.primary != Some(**first));
     if !config.isr.iter().any(|member| map.is_alive(*member)) {
-        "no node that has a copy is alive".to_owned()
+        "no node with a replica is alive".to_owned()
     } else if !map.balancing.owners_of(slot).is_empty() {
-        "moved by the balancer, because of load or memory".to_owned()
+        "moved by the balancer because of load or memory use".to_owned()
     } else if !coming.is_empty() {
-        format!("a copy is on its way to {}", names(&coming))
+        format!("a replica is being synced to {}", names(&coming))
     } else if !passed.is_empty() {
         let names = names(&passed);
-        format!("next on the ring: {names}; equal shares, and copies that stay, come before that")
+        format!("next on the ring: {names}; overridden to equalize shares or avoid moving replicas")
     } else if let Some(first) = first {
         let name = name(first);
         format!(
-            "next on the ring, {name} first; equal shares, and primaries that stay, come before that"
+            "next on the ring, {name} first; overridden to equalize shares or avoid moving \
+             primaries"
         )
     } else {
         "next on the ring".to_owned()
