@@ -1,9 +1,10 @@
-//! What the nodes of a cluster agree on and say to each other: the map and the commands that change it, and the order
-//! of each slot's operations across its copies.
+//! The cluster protocols: the cluster map, the commands that change it, and the replication of each
+//! slot's operations.
 //!
-//! Everything is a state machine without I/O: it is given the time and an input, and hands back what it wants sent,
-//! proposed or answered. The rules are those of docs/design/replication.md; a section number in these docs is one of
-//! that text. This crate knows nothing of how values are stored and of who asked for them.
+//! Every component is a state machine without I/O. It takes the current time and an input, and
+//! returns the messages, proposals and replies to send. The protocol is specified in
+//! docs/design/replication.md, and section numbers in this crate refer to that document. The crate
+//! is independent of the storage engine and of client connections.
 
 pub mod balancer;
 pub mod codec;

@@ -1,8 +1,8 @@
-//! Bringing each slot to the owners that placement wants (sections 9 and 10): filling those that lack it, handing over,
-//! and letting go of those it leaves.
+//! Migrates each slot to the owners that placement chose (sections 9 and 10).
 //!
-//! A slot moves in steps, each of which keeps all its copies: the newcomer is filled and added, then the primary hands
-//! over if it is not the one wanted, then who is not wanted is removed.
+//! A slot moves in steps, none of which reduces its redundancy. First the new owner is synced and
+//! added to the in-sync set. Then the primary hands over, if the plan names a different one.
+//! Finally the surplus replica is removed.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,28 +21,29 @@ use crate::map::node::NodeRecord;
 use crate::map::{FILLING_MAX, Map, SlotConfig};
 use crate::replication::Want;
 
-/// The present plan.
+/// The current migration plan.
 ///
-/// Placement is asked once for each set of nodes that may own, and its answer kept: it follows from who holds what, which
-/// changes at once when slots begin to move, so asked again half way it might send them elsewhere.
+/// Placement runs once per set of eligible nodes, and the result is cached. It depends on the
+/// current owners, which change as soon as slots start to move, so running it again halfway could
+/// redirect them.
 #[derive(Debug)]
 pub(super) struct Owning {
-    /// The map that is planned for.
+    /// The map that the plan is based on.
     map: Map,
-    /// Who may own, in the plan; empty: there is none yet.
+    /// Members that may own slots in this plan. Empty if there is no plan yet.
     eligible: Vec<Member>,
-    /// The owners that are wanted, for each slot.
+    /// Target owners of each slot.
     goal: Vec<Wanted>,
-    /// What each slot needs next, and the slots by that.
+    /// The next step of each slot, and the slots grouped by step.
     steps: Vec<Option<Step>>,
     groups: Groups<Step>,
-    /// The same as it is said; again until the map has changed.
+    /// The steps as commands and orders. They are repeated until the map changes.
     commands: Vec<Command>,
     wishes: Vec<MigrationOrder>,
 }
 
 impl Default for Owning {
-    /// Of nobody.
+    /// Creates an empty plan.
     fn default() -> Self {
         Self {
             map: Map::unknown(),
@@ -57,7 +58,8 @@ impl Default for Owning {
 }
 
 impl Owning {
-    /// Proposes what brings slots nearer to their owners.
+    /// Updates the plan and emits the commands and orders that move slots toward their target
+    /// owners.
     pub(super) fn look(
         &mut self,
         (map, term): (&Map, u64),
@@ -80,7 +82,7 @@ impl Owning {
                     && config.filling.is_empty()
             })
         {
-            // A node alone has what it can have, and keeps no plan of two megabytes.
+            // A single node already owns every slot, so drop the plan, which takes two megabytes.
             if !self.eligible.is_empty() {
                 *self = Self::default();
             }
@@ -97,7 +99,7 @@ impl Owning {
             Slot::all().take(self.goal.len()).for_each(|slot| self.take_step(map, slot));
         } else {
             let older = self.map.clone();
-            // What the balancer moves is moved alone: placement is not asked again.
+            // Update only the slots that the balancer moved, without running placement again.
             if !Arc::ptr_eq(&map.balancing, &older.balancing) {
                 for slot in map.balancing.changed_since(&older.balancing).iter() {
                     self.override_goal(map, slot);
@@ -114,7 +116,8 @@ impl Owning {
         out.wishes.extend(self.wishes.iter().cloned());
     }
 
-    /// Has a slot go to the owners that the balancer gives it; those that it does not name stay.
+    /// Puts the balancer's chosen owners first in a slot's target. The previous target owners fill
+    /// the remaining positions.
     fn override_goal(&mut self, map: &Map, slot: Slot) {
         let Some(wanted) = self.goal.get_mut(slot.index()) else { return };
         let named = map.balancing.owners_of(slot).iter();
@@ -129,7 +132,7 @@ impl Owning {
         *wanted = owners;
     }
 
-    /// Finds what a slot needs next.
+    /// Recomputes the next step of a slot.
     fn take_step(&mut self, map: &Map, slot: Slot) {
         let Some((wanted, before)) =
             self.goal.get(slot.index()).zip(self.steps.get_mut(slot.index()))
@@ -151,7 +154,7 @@ impl Owning {
         *before = next;
     }
 
-    /// Puts what slots need into words.
+    /// Rebuilds the commands and orders from the grouped steps.
     fn say(&mut self, (map, term): (&Map, u64)) {
         self.groups.retain(|_, slots| !slots.is_empty());
         self.commands.clear();
@@ -160,8 +163,9 @@ impl Owning {
             map.configs().any(|(config, _)| config.transfer_id_of(member).is_some())
         };
         for (step, slots) in &self.groups {
-            // Requests for a slot wait while it is handed over. To one who is being filled that takes long: it has the data
-            // of other slots to take in meanwhile. Who leaves does not wait for that.
+            // Requests for a slot wait during its hand-over, which is slow if the recipient is
+            // still syncing other slots. Postpone the hand-over in that case, unless the primary is
+            // leaving.
             if let Step::Wish(primary, Want::HandOver { to }) = step
                 && self.eligible.contains(primary)
                 && is_being_filled(*to)
@@ -183,17 +187,17 @@ impl Owning {
     }
 }
 
-/// The owners of a slot, the primary first.
+/// The target owners of a slot, primary first.
 pub(super) type Wanted = ArrayVec<Member, { REPLICAS_MAX as usize }>;
 
-/// What a slot needs next.
+/// The next migration step of a slot.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Step {
-    /// A new start, at this member.
+    /// Reset the slot to empty on this member.
     Reset(Member),
-    /// To be filled into these, in their order.
+    /// Sync the slot to these members, in sorted order.
     Fill(ArrayVec<Member, FILLING_MAX>),
-    /// Something of its primary.
+    /// Send this order to the slot's primary.
     Wish(Member, Want),
 }
 
@@ -221,7 +225,7 @@ pub(super) fn step(map: &Map, config: &SlotConfig, wanted: &[Member]) -> Option<
     Some(Step::Wish(primary, Want::Remove { victim }))
 }
 
-/// A node of the cluster as the ring knows it; it may own slots.
+/// Converts a node record to a ring node that is eligible to own slots.
 pub(super) fn ring_node(record: &NodeRecord) -> Node<'_> {
     Node {
         name: record.name.as_str(),
@@ -231,7 +235,7 @@ pub(super) fn ring_node(record: &NodeRecord) -> Node<'_> {
     }
 }
 
-/// The owners that placement wants, from the present ones.
+/// Runs placement from the current owners and returns the target owners of every slot.
 pub(super) fn wanted(map: &Map, eligible: &[Member]) -> Vec<Wanted> {
     let records: Vec<_> = map.nodes().filter(|(_, record)| record.is_alive).collect();
     let members: Vec<Member> = records.iter().map(|(id, record)| record.member(*id)).collect();
@@ -272,7 +276,8 @@ pub(super) fn wanted(map: &Map, eligible: &[Member]) -> Vec<Wanted> {
             let mut owners: Owners = owners.collect();
             let taken: BTreeSet<_> = owners.iter().map(|owner| zone_of(*owner)).collect();
             if taken.len() < owners.len().min(zones.len()) {
-                // Copies were moved when there were fewer zones: that they are apart comes first.
+                // The override predates the current zones. Spreading replicas across zones takes
+                // priority, so keep only its primary.
                 owners = owners.primary().into_iter().collect();
             }
             of.slots.iter().map(move |slot| Override { slot, owners, reason: "" })

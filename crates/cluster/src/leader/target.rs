@@ -1,7 +1,8 @@
-//! What placement wants of a map: for people who wait until slots are where they belong.
+//! Computes the target placement of a map, for callers that wait for migration to finish.
 //!
-//! The leader plans for itself and may have begun a moment earlier, from another state; both plans come to rest with the
-//! same number of copies on the same nodes. So who waits asks anew now and then what is wanted.
+//! The leader makes its own plan and may have started slightly earlier, from a different state.
+//! Both plans end with the same number of replicas on the same nodes, so a waiter recomputes its
+//! target periodically.
 
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::slot::Slot;
@@ -12,18 +13,21 @@ use crate::map::Map;
 use crate::map::health::is_complete;
 use crate::map::slot_set::SlotSet;
 
-/// After so long the goal of a map that has changed is computed anew: the leader may have planned from another state.
+/// Age at which the target is recomputed if the map has changed. The leader may have planned from a
+/// different state.
 const GOAL_AGE_MAX: Duration = Duration::from_secs(1);
-/// When every slot has its copies, a leader is there, and the map has not changed for so long, the leader wants no more: it may not
-/// reach a node that this one reaches.
+/// Migration counts as finished once every slot is fully replicated, a leader exists, and the map
+/// has been unchanged for this long. The leader's target can differ because it may not reach a node
+/// that this one reaches.
 const QUIET_MIN: Duration = Duration::from_secs(10);
 
-/// The owners that each slot should have.
+/// The target owners of every slot.
 #[derive(Clone, Debug)]
 pub struct Goal(Vec<Wanted>);
 
 impl Goal {
-    /// What is wanted of `map`, if every node that takes data is there. It costs a placement of all slots.
+    /// Computes the target for `map`, assuming that every data node is reachable. This runs
+    /// placement for all slots.
     #[must_use]
     pub fn of(map: &Map) -> Self {
         let takers = map.nodes().filter(|(_, record)| record.takes_data());
@@ -31,13 +35,13 @@ impl Goal {
         Self(wanted(map, &eligible))
     }
 
-    /// The owners that `slot` should have, the primary first.
+    /// Returns the target owners of `slot`, primary first.
     #[must_use]
     pub fn owners(&self, slot: Slot) -> &[Member] {
         self.0.get(slot.index()).map_or(&[], |wanted| wanted)
     }
 
-    /// The slots that are not where they should be in `map`.
+    /// Returns the slots that are not on their target owners in `map`.
     pub(super) fn moving(&self, map: &Map) -> SlotSet {
         Slot::all().filter(|&slot| self.is_moving(map, slot)).collect()
     }
@@ -50,24 +54,24 @@ impl Goal {
     }
 }
 
-/// Slots on their way to where they should be, for who waits for the last one.
+/// Tracks the slots that are still migrating, for a caller that waits for completion.
 #[derive(Clone, Debug)]
 pub struct Progress {
     goal: Goal,
-    /// The map that the goal is of.
+    /// Index of the map that the target was computed from.
     goal_idx: MapIdx,
-    /// When the goal was computed.
+    /// Time at which the target was computed.
     goal_at: Instant,
-    /// The newest map that was seen.
+    /// The newest map seen.
     map: Map,
-    /// The slots that are not at their goal in it.
+    /// Slots that have not reached their target in `map`.
     moving: SlotSet,
-    /// Since when a leader is there and has not changed it.
+    /// Time since which a leader has existed and the map has not changed.
     quiet_since: Instant,
 }
 
 impl Progress {
-    /// Of a map that is known since `now`.
+    /// Starts tracking from `map` at time `now`.
     #[must_use]
     pub fn of(now: Instant, map: &Map) -> Self {
         let goal = Goal::of(map);
@@ -75,7 +79,8 @@ impl Progress {
         Self { goal, goal_idx: map.idx, goal_at: now, map: map.clone(), moving, quiet_since: now }
     }
 
-    /// The copies that are still to be made, by the newest map that was seen: for each slot that lacks some, how many.
+    /// Returns each slot that lacks target replicas in the newest map seen, with the number that it
+    /// lacks.
     pub fn missing(&self) -> impl Iterator<Item = (Slot, usize)> {
         let lacking = |slot: Slot| {
             let isr = &self.map.slot(slot).isr;
@@ -84,12 +89,14 @@ impl Progress {
         self.moving.iter().map(lacking).filter(|(_, count)| *count > 0)
     }
 
-    /// How many slots are still to move; 0: it is over. `is_led`: whether a majority of the nodes that decide answers.
+    /// Returns the number of slots that still have to move, which is 0 when migration has finished.
+    /// `is_led` is whether a quorum of voters is responding.
     pub fn left(&mut self, now: Instant, map: &Map, is_led: bool) -> usize {
         if map.idx != self.map.idx || !is_led {
             self.quiet_since = now;
         }
-        // Half way to its goal a slot might be wanted elsewhere. It is on its way until the copy that it leaves is removed.
+        // Recomputing the target in the middle of a move could redirect a slot. A move lasts until
+        // the old replica has been removed.
         let replicas = usize::from(map.settings.replicas);
         let is_half_way = map
             .configs()
@@ -103,7 +110,8 @@ impl Progress {
         if is_quiet && is_complete(map) { 0 } else { self.moving.len() }
     }
 
-    /// Looks at the slots that have changed: a look at all of them keeps a processor from clients for half a millisecond.
+    /// Rechecks only the slots that changed. Checking all of them would take half a millisecond of
+    /// CPU time from clients.
     fn follow(&mut self, map: &Map) {
         let older = std::mem::replace(&mut self.map, map.clone());
         if map.nodes != older.nodes {

@@ -1,4 +1,4 @@
-//! Whom the leader declares dead and judges, and how it brings slots to their owners.
+//! Tests of the leader: declaring members dead, arbitrating failure reports, and migrating slots.
 
 mod load;
 
@@ -33,7 +33,7 @@ fn announced(nonce: u32) -> Announcement {
     Announcement::of(u128::from(nonce), u64::from(nonce), "peer")
 }
 
-/// A leader, its map, and its time.
+/// A leader with its map and a simulated clock.
 struct Led {
     map: Map,
     lead: Lead,
@@ -64,13 +64,14 @@ impl Led {
         self.map.check_invariants();
     }
 
-    /// Lets time pass; the members of `heard` send their heartbeats. What the leader wants meanwhile.
+    /// Advances time while the members in `heard` send heartbeats. Returns the leader's output.
     fn pass(&mut self, time: Duration, heard: &[Member]) -> LeadOut {
         let told: Vec<_> = heard.iter().map(|member| (member.node.0, &[][..])).collect();
         self.listen(time, &told)
     }
 
-    /// Lets time pass while nodes say whom they suspect. What the leader wants meanwhile.
+    /// Advances time while the given nodes send heartbeats that list their suspects. Returns the
+    /// leader's output.
     fn listen(&mut self, time: Duration, told: &[(u32, &[u32])]) -> LeadOut {
         let end = self.now.after(time);
         let mut out = LeadOut::default();
@@ -86,7 +87,8 @@ impl Led {
         out
     }
 
-    /// Whether the leader grants it within a second that `by` takes over from `accused`, while nodes say whom they suspect.
+    /// Returns whether the leader lets `by` take over from `accused` within one second, while the
+    /// given nodes report their suspects.
     fn grants(&mut self, (by, accused): (u32, u32), told: &[(u32, &[u32])]) -> bool {
         let batch = Batch { slots: SlotSet::all(), as_of: self.map.idx };
         let command = Command::TakeOver { batch, by: member(by) };
@@ -97,7 +99,7 @@ impl Led {
         out.commands.contains(&command)
     }
 
-    /// Does what the leader wants until it wants nothing, as primaries would; the commands that took.
+    /// Carries out the leader's output until there is none left. Returns the number of rounds.
     fn settle(&mut self, heard: &[Member]) -> usize {
         for round in 0..100 {
             let out = self.pass(Duration::from_millis(50), heard);
@@ -109,7 +111,7 @@ impl Led {
         panic!("it comes to rest");
     }
 
-    /// Does what the leader wants, as primaries would.
+    /// Applies the leader's commands and carries out its orders as the primaries would.
     fn obey(&mut self, out: LeadOut) {
         out.commands.into_iter().for_each(|command| self.apply(command));
         self.fill(|_| true);
@@ -124,7 +126,7 @@ impl Led {
         }
     }
 
-    /// Ends the filling of some slots.
+    /// Completes the pending syncs of the selected slots.
     fn fill(&mut self, is_meant: impl Fn(Slot) -> bool) {
         let slots = self.map.slots().filter(|slot| is_meant(*slot));
         let filled = slots.flat_map(|slot| {
@@ -171,7 +173,7 @@ fn when_many_are_silent_together_an_operator_decides() {
     assert_eq!(led.lead.undeclared(), []);
 }
 
-/// As when two hosts are replaced at once, under their names and at other addresses.
+/// This happens when two hosts are replaced at once, with the same names and new addresses.
 #[test]
 fn members_whose_names_are_claimed_are_not_too_many() {
     let mut led = Led::of(5);
@@ -265,7 +267,7 @@ fn who_waits_for_slots_is_told_of_the_last_one_and_not_before() {
     assert!(total > 0, "two nodes have nothing yet");
     led.pass(HEARTBEAT_PERIOD, &all).commands.into_iter().for_each(|command| led.apply(command));
     led.fill(|_| true);
-    // Every slot has its copies, and thousands their old primary.
+    // Every slot is fully replicated, but thousands still have their old primary.
     for _ in 0..40 {
         let out = led.pass(HEARTBEAT_PERIOD, &all);
         let wish = out.wishes.into_iter().find(|it| matches!(it.want, Want::HandOver { .. }));
@@ -291,7 +293,7 @@ fn a_long_move_is_over_with_its_last_slot() {
     let mut progress = Progress::of(led.now, &led.map);
     let out = led.pass(Duration::from_secs(2), &all);
     led.obey(out);
-    // The new copies are complete, and those that they replace are still there.
+    // The new replicas are in sync, and the old ones have not been removed yet.
     assert!(progress.left(led.now, &led.map, true) > 0);
     led.settle(&all);
     assert_eq!(progress.left(led.now, &led.map, true), 0);
@@ -411,8 +413,9 @@ fn a_slot_whose_every_copy_is_dead_begins_anew_elsewhere() {
     assert_eq!(reset, lost.len());
 }
 
-/// What becomes of an accusation of member 2 by member 3 when these suspect member 2, and these member 3, and these talk to
-/// member 3 through others.
+/// Returns whether a failure report by member 3 against member 2 is granted. The arguments list the
+/// nodes that suspect member 2, that suspect member 3, and that reach member 3 only through a
+/// relay.
 fn verdict(against_accused: &[u32], against_accuser: &[u32], around_accuser: &[u32]) -> bool {
     let mut led = Led::of(5);
     let all: Vec<Member> = (1..=5).map(member).collect();
@@ -486,7 +489,7 @@ fn who_has_just_registered_was_not_silent_before() {
 fn a_leader_that_is_sick_itself_takes_nothing_over() {
     let mut led = Led::of(5);
     led.settle(&(1..=5).map(member).collect::<Vec<_>>());
-    // It hears neither the second nor the third, which the others do.
+    // The leader cannot reach nodes 2 and 3, but the other nodes can.
     let told: [(u32, &[u32]); 3] = [(1, &[2, 3]), (4, &[]), (5, &[])];
     led.listen(Duration::from_secs(1), &told);
     assert!(!led.grants((1, 2), &told));
@@ -499,7 +502,7 @@ fn a_new_leader_hears_others_before_it_believes_an_accuser() {
     let mut led = Led::of(5);
     led.settle(&(1..=5).map(member).collect::<Vec<_>>());
     led.lead = Lead::new(led.now, FOUNDER, TERM + 1);
-    // The accuser is the sick one.
+    // The reporter is the faulty node.
     let told: [(u32, &[u32]); 5] = [(1, &[]), (2, &[3]), (3, &[2, 4]), (4, &[3]), (5, &[])];
     assert!(!led.grants((3, 2), &told));
 }
@@ -517,12 +520,12 @@ fn a_sick_node_that_has_lost_one_case_does_not_win_the_next() {
         let pair = (member(by), member(accused));
         led.lead.accuse(led.now, pair, takes_over(pair.0), (&led.map, &mut out));
     };
-    // The second hears neither the third nor the fourth, and says so first.
+    // Node 2 cannot reach nodes 3 and 4, and is the first to report a failure.
     [(2, 3), (3, 2), (4, 2)].into_iter().for_each(|(by, accused)| accuse(&mut led, by, accused));
     let mut granted = led.listen(HOLD, &[(1, &[]), (4, &[2])]).commands;
     assert!(granted.contains(&takes_over(member(4))));
     accuse(&mut led, 2, 3);
-    // The fourth has nothing to do with the second any more.
+    // Node 4 no longer shares any slots with node 2.
     let told: [(u32, &[u32]); 4] = [(1, &[]), (4, &[]), (2, &[3]), (3, &[2])];
     granted.extend(led.listen(Duration::from_secs(1), &told).commands);
     assert!(granted.contains(&takes_over(member(3))) && !granted.contains(&takes_over(member(2))));
@@ -538,7 +541,7 @@ fn a_leader_that_two_suspect_gives_way_to_one_that_fewer_do() {
     assert_eq!(led.lead.heir(led.now, &led.map, voters), Some(member(3)));
 }
 
-/// Of two nodes the second hears nothing from some time on, and is heard.
+/// In a cluster of two nodes, the second stops receiving messages but can still send.
 #[test]
 fn a_deaf_node_does_not_take_all_slots_and_die_with_them() {
     let mut led = Led::of(2);
@@ -551,7 +554,7 @@ fn a_deaf_node_does_not_take_all_slots_and_die_with_them() {
         let (now, silence) = (led.now, led.now.since(began));
         let mut out = LeadOut::default();
         for (me, accuser) in &mut accusers {
-            // Who is heard, and does not answer, is suspected later.
+            // A peer that sends heartbeats but does not reply to them is suspected later.
             let (other, patience, right_until) = match *me == deaf {
                 true => (well, DETECT, began.after(RIGHT)),
                 false => (deaf, DETECT + 2 * HEARTBEAT_PERIOD, Instant(u64::MAX)),
@@ -573,7 +576,7 @@ fn a_deaf_node_does_not_take_all_slots_and_die_with_them() {
     assert_eq!((led.copies(well), led.copies(deaf)), (usize::from(SLOTS), 0));
 }
 
-/// Each of them fails when its rule is taken out.
+/// Checks that each test fails when its rule is disabled.
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_has_its_history() {

@@ -1,4 +1,4 @@
-//! Load moves from busy nodes to others, comes to rest, and says why.
+//! Tests of the balancer: it moves load off busy nodes, converges, and records its reasons.
 
 use std::collections::BTreeMap;
 
@@ -9,17 +9,18 @@ use crate::balancer::planner::LoadModel;
 use crate::balancer::report::{Cost, LoadReport, SlotCost};
 use crate::map::balancing::{Cause, Decision, Means, Outcome, Tuning};
 
-/// A processor has so many nanoseconds a second.
+/// CPU time of one core, in nanoseconds per second.
 const CORE: u64 = 1_000_000_000;
 
-/// What slots cost whoever is their primary, in nanoseconds a second.
+/// CPU cost of each slot to its primary, in nanoseconds per second.
 type Costs = BTreeMap<Slot, u64>;
 
 fn slot(number: u16) -> Slot {
     Slot::new(number).expect("there is one")
 }
 
-/// The load of a cluster in which each node has a processor and its memory is half full.
+/// Returns the load reports of a cluster in which each node has one core and uses half of its
+/// memory.
 fn reports(map: &Map, costs: &Costs) -> BTreeMap<Member, LoadReport> {
     let of = |member: Member| {
         let its = costs.iter().filter(|(slot, _)| map.slot(**slot).primary == Some(member));
@@ -42,7 +43,8 @@ fn scales(map: &Map, reports: &BTreeMap<Member, LoadReport>) -> LoadModel {
 }
 
 impl Led {
-    /// Lets seconds pass in which every node tells its load and does what the leader wants; the decisions that were made.
+    /// Runs for `seconds` while every node reports its load and follows the leader's orders.
+    /// Returns the new decisions.
     fn bear(&mut self, seconds: u64, costs: &Costs) -> Vec<Decision> {
         let known = self.map.balancing.next();
         for second in 0..seconds {
@@ -62,7 +64,7 @@ impl Led {
         decisions.filter(|decision| decision.number >= known).cloned().collect()
     }
 
-    /// Lets a second pass in which every node tells its load, and nobody is filled or hands over.
+    /// Runs for one second while every node reports its load but no sync or hand-over completes.
     fn bear_unfilled(&mut self, costs: &Costs) {
         for (member, mut report) in reports(&self.map, costs) {
             report.at_ms = self.now.0 / 1_000_000;
@@ -85,7 +87,7 @@ fn cluster(nodes: u32, slots: u16) -> Led {
     led
 }
 
-/// Costs as of keys that are asked for by Zipf's law, `all` together.
+/// Returns Zipf-distributed slot costs that add up to `all`.
 fn skewed(slots: u16, all: u64, seed: u64) -> Costs {
     let mut prng = Prng::new(seed);
     let mut order: Vec<u16> = (0..slots).collect();
@@ -176,7 +178,7 @@ fn a_node_that_can_do_half_gets_half() {
 #[test]
 fn a_slot_that_is_too_much_alone_stands_in_nobody_elses_way() {
     let mut led = cluster(6, 3000);
-    // One slot has a third of everything, and another node has twice as much as others.
+    // One slot has a third of the total load, and another node has twice the load of the rest.
     let mut costs: Costs = (0..3000).map(|number| (slot(number), CORE / 3000)).collect();
     costs.insert(slot(7), CORE / 2);
     let loaded =
@@ -221,7 +223,7 @@ fn slots_that_their_new_node_has_no_room_for_stay_where_they_are() {
     assert_eq!(decisions[0].outcome, Some(Outcome::GivenUp));
     let after: Vec<_> = led.map.slots().map(|slot| led.map.slot(slot).primary).collect();
     assert_eq!(before, after);
-    // Once there is room it begins anew.
+    // Once syncs can complete, the balancer tries again.
     led.bear(240, &costs);
     let last = led.map.balancing.decisions.iter().rev().find_map(|decision| decision.outcome);
     assert!(matches!(last, Some(Outcome::Measured { .. })), "{last:?}");
@@ -262,7 +264,7 @@ fn what_came_of_a_decision_is_not_told_when_nodes_came_or_went_meanwhile() {
             led.bear(1, &costs);
         }
         if is_new_leader {
-            // It has not seen who went.
+            // The new leader has not seen the node leave.
             let state = NodeState::Draining;
             led.apply(Command::SetNode { node: NodeId(2), state, weight: Weight::ONE });
             led.lead = Lead::new(led.now, FOUNDER, TERM);
@@ -288,7 +290,7 @@ fn a_decision_copies_as_much_as_it_may() {
         let (decision, _) =
             scales(&led.map, &reports(&led.map, &costs)).decide(Cause::Load, (1, 1));
         let copied: usize = decision.shifts.iter().map(|shift| shift.slots.len()).sum();
-        // A slot has 1000 bytes, and what it costs is measured for ten seconds.
+        // Each slot has 1000 bytes, and the byte budget is ten seconds at `rate`.
         assert!((1..=4).contains(&copied), "{copied}");
         assert!(copied <= 3 || copies_max > 3);
         assert_eq!(decision.chosen.len, 1000 * copied as u64);
@@ -299,7 +301,7 @@ fn a_decision_copies_as_much_as_it_may() {
 fn memory_that_cannot_be_relieved_keeps_nobody_from_load() {
     let mut led = cluster(3, 3000);
     let costs = skewed(3000, CORE, 4);
-    // Two copies of each slot are on three nodes: what one has too much of fits nowhere else.
+    // With two replicas per slot on three nodes, the full node's surplus fits nowhere else.
     let full = |report: &mut LoadReport| report.used = report.limit * 95 / 100;
     let (number, at_ms) = (led.map.balancing.next(), led.now.0 / 1_000_000);
     let mut told = reports(&led.map, &costs);
@@ -336,7 +338,7 @@ fn copies_are_in_different_zones_whatever_the_load_is() {
     let zone = |led: &Led, member: &Member| {
         led.map.node(member.node).expect("it is there").announced.zone.to_string()
     };
-    // All of it is one node's, and of the slots that it shares with one other.
+    // All load is on the slots that one pair of nodes shares.
     let pair = led.map.slot(slot(0)).isr.clone();
     let is_theirs = |slot: &Slot| led.map.slot(*slot).isr.iter().all(|it| pair.contains(it));
     let costs: Costs = led.map.slots().filter(is_theirs).map(|slot| (slot, 1_000_000)).collect();
@@ -351,7 +353,8 @@ fn copies_are_in_different_zones_whatever_the_load_is() {
     }
 }
 
-/// The loads of a cluster whose clients all ask one node, which sends on what others have: that takes so many hundredths of what executing it does.
+/// Returns the load reports of a cluster whose clients all connect to the first node. Forwarding a
+/// request costs `hundredths` percent of executing it.
 fn by_one_door(map: &Map, costs: &Costs, hundredths: u64) -> BTreeMap<Member, LoadReport> {
     let mut told = reports(map, costs);
     let others = costs.iter().filter(|(slot, _)| map.slot(**slot).primary != Some(FOUNDER));
@@ -413,7 +416,7 @@ fn what_does_not_help_is_tried_seldom() {
         let others: u64 = others.map(|(_, report)| report.sum().cpu).sum();
         for (member, mut report) in told {
             report.at_ms = led.now.0 / 1_000_000;
-            // Whatever the founder has, it has two fifths of all load.
+            // The first node has two fifths of the total load, whichever slots it owns.
             let each = others * 2 / 3 / report.slots.len() as u64;
             if member == FOUNDER {
                 report.slots.iter_mut().for_each(|of| of.cost.cpu = each);
@@ -429,7 +432,7 @@ fn what_does_not_help_is_tried_seldom() {
 
 #[test]
 fn a_load_that_changes_right_after_a_decision_is_evened_out_too() {
-    // To one that is much more for the busiest node, and to one that is as much for it.
+    // The new workload puts either much more load on the busiest node, or the same load.
     for tenths in [60, 26] {
         changes_to(tenths);
     }
@@ -439,7 +442,7 @@ fn changes_to(tenths: u64) {
     let mut led = cluster(3, 3000);
     let ours: Vec<Slot> =
         led.map.slots().filter(|it| led.map.slot(*it).primary == Some(FOUNDER)).collect();
-    // Some of one node's slots cost more than others.
+    // Some slots of one node cost more than the rest.
     let hot = |part: usize, tenths: u64| -> Costs {
         let mut costs: Costs = (0..3000).map(|number| (slot(number), CORE / 9000)).collect();
         ours.iter().skip(part).step_by(2).for_each(|slot| {
