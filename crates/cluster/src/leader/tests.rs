@@ -48,7 +48,7 @@ impl Led {
     fn with_slots(nodes: u32, slots: u16) -> Self {
         let settings = Settings::STANDARD;
         let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots };
-        let name = |node: u32| NodeName::new(&format!("n{node}")).expect("a name");
+        let name = |node: u32| NodeName::new(&format!("n{node}")).expect("valid name");
         let mut map = Map::founded(founding, name(1), announced(1));
         for node in 2..=nodes {
             let (name, announced) = (name(node), Box::new(announced(node)));
@@ -108,7 +108,7 @@ impl Led {
             }
             self.obey(out);
         }
-        panic!("it comes to rest");
+        panic!("migration did not converge");
     }
 
     /// Applies the leader's commands and carries out its orders as the primaries would.
@@ -131,7 +131,7 @@ impl Led {
         let slots = self.map.slots().filter(|slot| is_meant(*slot));
         let filled = slots.flat_map(|slot| {
             let config = self.map.slot(slot);
-            let by = config.primary.expect("it has one");
+            let by = config.primary.expect("slot has a primary");
             config.filling.iter().map(move |filling| (slot, by, *filling))
         });
         for (slot, by, filling) in filled.collect::<Vec<_>>() {
@@ -189,7 +189,7 @@ fn members_whose_names_are_claimed_are_not_too_many() {
         );
     }
     led.pass(Duration::from_secs(2), &there);
-    assert_eq!(led.lead.undeclared().len(), 2, "a claim that is not repeated lapses");
+    assert_eq!(led.lead.undeclared().len(), 2, "a claim expires unless it is repeated");
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn nodes_that_come_get_their_share_and_nodes_that_go_lose_all() {
     let (state, weight) = (NodeState::Draining, Weight::ONE);
     led.apply(Command::SetNode { node: NodeId(1), state, weight });
     let steps = led.settle(&all);
-    assert!(steps < 10, "slots move together: {steps}");
+    assert!(steps < 10, "slots should move in batches, but took {steps} rounds");
     assert_eq!((led.copies(FOUNDER), led.copies(member(2))), (0, 16_384));
 }
 
@@ -246,7 +246,7 @@ fn who_is_being_filled_takes_over_from_nobody_but_who_leaves() {
         out.commands.into_iter().for_each(|command| led.apply(command));
         is_it
     };
-    assert!(!hands_over(&mut led), "nobody else has a copy");
+    assert!(!hands_over(&mut led), "no other node has a replica");
     led.fill(|slot| slot.number() % 2 == 0);
     assert!(!hands_over(&mut led));
     let node = |state| Command::SetNode { node: NodeId(1), state, weight: Weight::ONE };
@@ -264,7 +264,7 @@ fn who_waits_for_slots_is_told_of_the_last_one_and_not_before() {
     let all = [FOUNDER, member(2), member(3)];
     let mut progress = Progress::of(led.now, &led.map);
     let total = progress.left(led.now, &led.map, true);
-    assert!(total > 0, "two nodes have nothing yet");
+    assert!(total > 0, "two nodes have no slots yet");
     led.pass(HEARTBEAT_PERIOD, &all).commands.into_iter().for_each(|command| led.apply(command));
     led.fill(|_| true);
     // Every slot is fully replicated, but thousands still have their old primary.
@@ -274,7 +274,7 @@ fn who_waits_for_slots_is_told_of_the_last_one_and_not_before() {
         let Some(MigrationOrder { primary: by, want: Want::HandOver { to }, batch }) = wish else {
             break;
         };
-        assert!(progress.left(led.now, &led.map, true) > 0, "some are still to be handed over");
+        assert!(progress.left(led.now, &led.map, true) > 0, "hand-overs are still pending");
         led.apply(Command::HandOver { batch, by, to });
     }
     led.settle(&all);
@@ -314,14 +314,14 @@ fn who_follows_the_changes_of_a_move_counts_as_who_looks_at_all_slots() {
                 led.obey(out);
             }
             let left = progress.left(led.now, &led.map, true);
-            assert_eq!(left, goal.moving(&led.map).len(), "round {round}, a death in {dies_in}");
+            assert_eq!(left, goal.moving(&led.map).len(), "round {round}, node dies in round {dies_in}");
             let lacks = |slot: &Slot| {
                 goal.owners(*slot).iter().any(|owner| !led.map.slot(*slot).isr.contains(owner))
             };
             assert!(progress.missing().map(|(slot, _)| slot).eq(Slot::all().filter(lacks)));
             counts.insert(left);
         }
-        assert!(counts.len() > 1, "the count has changed");
+        assert!(counts.len() > 1, "the count should change");
     }
 }
 
@@ -335,7 +335,7 @@ fn an_operation_is_not_over_before_the_leader_has_begun() {
     let mut progress = Progress::of(led.now, &led.map);
     for is_led in [false, true, true] {
         led.now = led.now.after(Duration::from_secs(20));
-        assert!(progress.left(led.now, &led.map, is_led) > 0, "the third holds slots");
+        assert!(progress.left(led.now, &led.map, is_led) > 0, "node 3 still holds slots");
     }
 }
 
@@ -364,12 +364,12 @@ fn a_word_is_enough_to_declare_dead_who_says_it_who_holds_nothing_and_who_is_sil
     assert!(may_go(&led, member(3)) && !may_go(&led, FOUNDER));
     let (node, weight) = (NodeId(3), Weight::ONE);
     led.apply(Command::SetNode { node, state: NodeState::Draining, weight });
-    assert!(!may_go(&led, FOUNDER), "it holds slots");
+    assert!(!may_go(&led, FOUNDER), "the node still holds slots");
     led.settle(&all);
-    assert!(may_go(&led, FOUNDER), "it holds none");
+    assert!(may_go(&led, FOUNDER), "the node holds no slots");
     led.apply(Command::SetNode { node, state: NodeState::Active, weight });
     led.pass(Duration::from_secs(10), &all[..2]);
-    assert!(!may_go(&led, FOUNDER), "its leases may hold");
+    assert!(!may_go(&led, FOUNDER), "the node's leases may still be valid");
     led.pass(Duration::from_secs(1), &all[..2]);
     assert!(may_go(&led, FOUNDER));
 }
@@ -384,12 +384,12 @@ fn who_holds_nothing_and_whose_process_has_ended_is_declared_dead_at_once() {
         let death = Command::DeclareDead { member: member(3), term: Some(TERM) };
         led.pass(Duration::from_secs(1), heard).commands.contains(&death)
     };
-    assert!(!is_declared(&mut led, &all[..2]), "it has copies: they may be all there is");
+    assert!(!is_declared(&mut led, &all[..2]), "the node may hold the only replicas");
     led.pass(TICK, &all);
     let (node, state, weight) = (NodeId(3), NodeState::Draining, Weight::ONE);
     led.apply(Command::SetNode { node, state, weight });
     led.settle(&all);
-    assert!(!is_declared(&mut led, &all), "it is heard");
+    assert!(!is_declared(&mut led, &all), "the node still sends heartbeats");
     assert!(is_declared(&mut led, &all[..2]));
 }
 
@@ -426,7 +426,7 @@ fn verdict(against_accused: &[u32], against_accuser: &[u32], around_accuser: &[u
     let command = Command::TakeOver { batch, by };
     let mut out = LeadOut::default();
     led.lead.accuse(led.now, (by, accused), command.clone(), (&led.map, &mut out));
-    assert!(out.commands.is_empty() && out.dials.contains(&accused), "it is heard, so it is held");
+    assert!(out.commands.is_empty() && out.dials.contains(&accused), "a report against a responsive member stays pending");
     let end = led.now.after(3 * HOLD);
     let mut is_granted = false;
     while led.now < end {
@@ -454,14 +454,14 @@ fn verdict(against_accused: &[u32], against_accuser: &[u32], around_accuser: &[u
 #[test]
 fn an_accusation_is_granted_when_more_suspect_the_accused() {
     assert!(verdict(&[3, 4], &[], &[]), "two against one");
-    assert!(!verdict(&[3], &[2, 4], &[]), "the accuser is the sick one");
-    assert!(!verdict(&[], &[], &[]), "the accuser suspects no longer");
-    assert!(verdict(&[3], &[2], &[]), "a tie goes to the first");
+    assert!(!verdict(&[3], &[2, 4], &[]), "the reporter is the faulty node");
+    assert!(!verdict(&[], &[], &[]), "the reporter has withdrawn its suspicion");
+    assert!(verdict(&[3], &[2], &[]), "the first reporter wins a tie");
 }
 
 #[test]
 fn who_is_reached_only_through_others_is_the_sick_one() {
-    assert!(!verdict(&[3], &[2], &[4, 5]), "all but one have a way around to it");
+    assert!(!verdict(&[3], &[2], &[4, 5]), "all but one node reach the reporter through a relay");
 }
 
 #[test]
@@ -471,7 +471,7 @@ fn who_comes_back_last_after_many_were_silent_has_time_to() {
     led.settle(&all);
     led.pass(META_DEAD + Duration::from_secs(1), &all[..3]);
     assert!(!led.lead.undeclared().is_empty());
-    assert!(!ends_any(&led.pass(Duration::from_secs(5), &all[..4])), "the fourth is back");
+    assert!(!ends_any(&led.pass(Duration::from_secs(5), &all[..4])), "node 4 is back");
     assert!(ends_any(&led.pass(META_DEAD, &all[..4])));
 }
 
@@ -480,7 +480,7 @@ fn who_has_just_registered_was_not_silent_before() {
     let mut led = Led::of(3);
     let all = [FOUNDER, member(2), member(3)];
     led.pass(META_DEAD, &all);
-    let (name, announced) = (NodeName::new("n4").expect("a name"), Box::new(announced(4)));
+    let (name, announced) = (NodeName::new("n4").expect("valid name"), Box::new(announced(4)));
     led.apply(Command::Register { name, after: Incarnation(0), announced });
     assert!(!ends_any(&led.pass(Duration::from_secs(1), &all)));
 }
@@ -494,7 +494,7 @@ fn a_leader_that_is_sick_itself_takes_nothing_over() {
     led.listen(Duration::from_secs(1), &told);
     assert!(!led.grants((1, 2), &told));
     let told: [(u32, &[u32]); 3] = [(1, &[2, 3]), (4, &[2]), (5, &[2])];
-    assert!(led.grants((1, 2), &told), "others do not hear it either");
+    assert!(led.grants((1, 2), &told), "other nodes cannot reach the suspect either");
 }
 
 #[test]

@@ -16,7 +16,7 @@ const CORE: u64 = 1_000_000_000;
 type Costs = BTreeMap<Slot, u64>;
 
 fn slot(number: u16) -> Slot {
-    Slot::new(number).expect("there is one")
+    Slot::new(number).expect("valid slot number")
 }
 
 /// Returns the load reports of a cluster in which each node has one core and uses half of its
@@ -39,7 +39,7 @@ fn reports(map: &Map, costs: &Costs) -> BTreeMap<Member, LoadReport> {
 
 fn scales(map: &Map, reports: &BTreeMap<Member, LoadReport>) -> LoadModel {
     let told = reports.iter().map(|(member, report)| (*member, report)).collect();
-    LoadModel::new(map, &told, &SlotSet::default()).expect("all have told their load")
+    LoadModel::new(map, &told, &SlotSet::default()).expect("every node has reported its load")
 }
 
 impl Led {
@@ -92,7 +92,7 @@ fn skewed(slots: u16, all: u64, seed: u64) -> Costs {
     let mut prng = Prng::new(seed);
     let mut order: Vec<u16> = (0..slots).collect();
     for last in (1..order.len()).rev() {
-        order.swap(last, usize::try_from(prng.below(last as u64 + 1)).expect("an index"));
+        order.swap(last, usize::try_from(prng.below(last as u64 + 1)).expect("index fits in usize"));
     }
     let sum: u64 = (1..=u64::from(slots)).map(|rank| 1_000_000 / rank).sum();
     let ranks = order.into_iter().zip(1u64..);
@@ -108,27 +108,27 @@ fn a_static_load_is_evened_out_and_nothing_moves_after_that() {
         let decisions = led.bear(60, &costs);
         let after = led.top(&costs);
         let nodes = u32::try_from(led.map.members().count()).expect("few");
-        let heaviest = costs.values().max().expect("there are some") * 1000 / CORE;
-        let least = (u32::try_from(heaviest).expect("a part") * nodes).max(1000);
+        let heaviest = costs.values().max().expect("costs are not empty") * 1000 / CORE;
+        let least = (u32::try_from(heaviest).expect("fraction fits in u32") * nodes).max(1000);
         assert!(
             after <= 1100.max(least * 105 / 100),
-            "seed {seed}: {before} to {after} of {least}"
+            "seed {seed}: level went from {before} to {after}, lower bound {least}"
         );
         let mut moved = SlotSet::default();
         for decision in &decisions {
-            assert!(decision.chosen.level <= decision.before(), "it gets better");
+            assert!(decision.chosen.level <= decision.before(), "a decision must not raise the level");
             for slot in decision.shifts.iter().flat_map(|shift| shift.slots.iter()) {
-                assert!(!moved.contains(slot), "{slot:?} moves once");
+                assert!(!moved.contains(slot), "{slot:?} moved twice");
                 moved.insert(slot);
             }
         }
         let last = decisions.iter().rfind(|decision| decision.chosen.means != Means::Nothing);
         if let Some(last) = last {
-            let measured = last.outcome.expect("what came of it was measured");
-            let Outcome::Measured { level } = measured else { panic!("nothing disturbed it") };
-            assert!(level.abs_diff(last.chosen.level) <= 1, "{level} of {:?}", last.chosen);
+            let measured = last.outcome.expect("the outcome was recorded");
+            let Outcome::Measured { level } = measured else { panic!("the outcome should be measured") };
+            assert!(level.abs_diff(last.chosen.level) <= 1, "measured {level}, predicted {:?}", last.chosen);
         }
-        assert_eq!(led.bear(150, &costs), [], "seed {seed}: it has come to rest");
+        assert_eq!(led.bear(150, &costs), [], "seed {seed}: the balancer should have converged");
     }
 }
 
@@ -146,12 +146,12 @@ fn hand_overs_come_near_the_best_there_are() {
             for (slot, cost) in &costs {
                 let of = &led.map.slot(*slot).isr;
                 let owner = of[usize::from(choice >> slot.number() & 1 == 1)].node.0;
-                loads[usize::try_from(owner - 1).expect("an index")] += cost;
+                loads[usize::try_from(owner - 1).expect("index fits in usize")] += cost;
             }
             let most = loads.iter().max().copied().unwrap_or(0);
-            u32::try_from(most * 3000 / costs.values().sum::<u64>()).expect("a part")
+            u32::try_from(most * 3000 / costs.values().sum::<u64>()).expect("level fits in u32")
         });
-        let best = best.min().expect("there are choices");
+        let best = best.min().expect("at least one assignment");
         let of_best = decision.chosen.level * 1000 / best.max(1030);
         (sum, worst) = (sum + of_best, worst.max(of_best));
     }
@@ -164,7 +164,7 @@ fn a_node_that_can_do_half_gets_half() {
     let costs: Costs = (0..3000).map(|number| (slot(number), CORE / 3000)).collect();
     let told = |led: &Led| {
         let mut told = reports(&led.map, &costs);
-        told.get_mut(&member(2)).expect("it is there").capacity = 500;
+        told.get_mut(&member(2)).expect("the node has a report").capacity = 500;
         told
     };
     let (decision, overrides) = scales(&led.map, &told(&led)).decide(Cause::Load, (1, 1));
@@ -183,7 +183,7 @@ fn a_slot_that_is_too_much_alone_stands_in_nobody_elses_way() {
     costs.insert(slot(7), CORE / 2);
     let loaded =
         led.map.slots().find(|it| led.map.slot(*it).primary != led.map.slot(slot(7)).primary);
-    let loaded = led.map.slot(loaded.expect("there are others")).primary;
+    let loaded = led.map.slot(loaded.expect("another node is a primary")).primary;
     costs
         .iter_mut()
         .filter(|(slot, _)| led.map.slot(**slot).primary == loaded)
@@ -247,7 +247,7 @@ fn a_pause_ends_what_is_under_way() {
     led.apply(Command::SetBalancer { tuning });
     (0..2).for_each(|_| led.bear_unfilled(&costs));
     assert_eq!(led.map.balancing.decisions[0].outcome, Some(Outcome::Cancelled));
-    assert_eq!(led.bear(60, &costs), [], "it is paused");
+    assert_eq!(led.bear(60, &costs), [], "the balancer is paused");
     let after: Vec<_> = led.map.slots().map(|slot| led.map.slot(slot).primary).collect();
     assert_eq!(before, after);
     led.apply(Command::SetBalancer { tuning: Tuning::STANDARD });
@@ -269,7 +269,7 @@ fn what_came_of_a_decision_is_not_told_when_nodes_came_or_went_meanwhile() {
             led.apply(Command::SetNode { node: NodeId(2), state, weight: Weight::ONE });
             led.lead = Lead::new(led.now, FOUNDER, TERM);
         } else {
-            let (name, announced) = (NodeName::new("n5").expect("a name"), Box::new(announced(5)));
+            let (name, announced) = (NodeName::new("n5").expect("valid name"), Box::new(announced(5)));
             led.apply(Command::Register { name, after: Incarnation(0), announced });
         }
         led.bear(60, &costs);
@@ -305,7 +305,7 @@ fn memory_that_cannot_be_relieved_keeps_nobody_from_load() {
     let full = |report: &mut LoadReport| report.used = report.limit * 95 / 100;
     let (number, at_ms) = (led.map.balancing.next(), led.now.0 / 1_000_000);
     let mut told = reports(&led.map, &costs);
-    told.get_mut(&FOUNDER).map(full).expect("it is there");
+    told.get_mut(&FOUNDER).map(full).expect("the node has a report");
     let (mut decision, _) = scales(&led.map, &told).decide(Cause::Memory, (number, at_ms));
     assert_eq!(decision.cause, Cause::Memory);
     decision.outcome = Some(Outcome::GivenUp);
@@ -336,7 +336,7 @@ fn copies_are_in_different_zones_whatever_the_load_is() {
     let all: Vec<Member> = led.map.members().collect();
     led.settle(&all);
     let zone = |led: &Led, member: &Member| {
-        led.map.node(member.node).expect("it is there").announced.zone.to_string()
+        led.map.node(member.node).expect("the node is in the map").announced.zone.to_string()
     };
     // All load is on the slots that one pair of nodes shares.
     let pair = led.map.slot(slot(0)).isr.clone();
@@ -359,7 +359,7 @@ fn by_one_door(map: &Map, costs: &Costs, hundredths: u64) -> BTreeMap<Member, Lo
     let mut told = reports(map, costs);
     let others = costs.iter().filter(|(slot, _)| map.slot(**slot).primary != Some(FOUNDER));
     let cpu = others.map(|(_, cost)| cost * hundredths / 100).sum();
-    let founder = told.get_mut(&FOUNDER).expect("it is there");
+    let founder = told.get_mut(&FOUNDER).expect("the node has a report");
     founder.elsewhere = Cost { cpu, bytes: 0, operations: 0 };
     founder.rest = founder.elsewhere;
     told
@@ -387,7 +387,7 @@ fn who_sends_on_what_it_does_not_have_is_not_relieved_by_having_less() {
         let after = top(&led);
         assert_eq!(!moved.is_empty(), helps, "{hundredths}: {before} to {after}");
         assert!(if helps { after <= 1100 } else { after == before }, "{before} to {after}");
-        let last = led.map.balancing.decisions.last().expect("it looked for something");
+        let last = led.map.balancing.decisions.last().expect("a decision was recorded");
         assert!(last.outcome.is_none_or(|it| it != Outcome::GivenUp));
     }
 }
@@ -399,7 +399,7 @@ fn requests_without_a_key_keep_no_slot_where_it_is() {
     let its = costs.iter_mut().filter(|(slot, _)| led.map.slot(**slot).primary == Some(FOUNDER));
     its.for_each(|(_, cost)| *cost *= 3);
     let mut told = reports(&led.map, &costs);
-    let founder = told.get_mut(&FOUNDER).expect("it is there");
+    let founder = told.get_mut(&FOUNDER).expect("the node has a report");
     founder.rest = Cost { cpu: founder.sum().cpu / 4, bytes: 0, operations: 0 };
     let (decision, _) = scales(&led.map, &told).decide(Cause::Load, (1, 1));
     assert!(decision.before() > 1500 && decision.chosen.level <= 1040, "{decision:?}");
@@ -427,7 +427,7 @@ fn what_does_not_help_is_tried_seldom() {
         led.obey(out);
     }
     let decisions = &led.map.balancing.decisions;
-    assert!((2..=6).contains(&decisions.len()), "{} in ten minutes", decisions.len());
+    assert!((2..=6).contains(&decisions.len()), "{} decisions in ten minutes", decisions.len());
 }
 
 #[test]
@@ -446,7 +446,7 @@ fn changes_to(tenths: u64) {
     let hot = |part: usize, tenths: u64| -> Costs {
         let mut costs: Costs = (0..3000).map(|number| (slot(number), CORE / 9000)).collect();
         ours.iter().skip(part).step_by(2).for_each(|slot| {
-            costs.insert(*slot, CORE / 90_000 * tenths).expect("it is there");
+            costs.insert(*slot, CORE / 90_000 * tenths).expect("the slot has a cost");
         });
         costs
     };
@@ -465,14 +465,14 @@ fn who_does_not_know_all_loads_decides_nothing() {
     for _ in 0..60 {
         let mut told = reports(&led.map, &costs);
         // More than the processor has: its clock jumped.
-        told.get_mut(&member(3)).expect("it is there").rest.cpu = 100 * CORE;
+        told.get_mut(&member(3)).expect("the node has a report").rest.cpu = 100 * CORE;
         for (member, report) in told {
             led.lead.take_load(led.now, member, report);
         }
         let out = led.pass(Duration::from_secs(1), &all);
         assert!(out.commands.is_empty(), "{:?}", out.commands);
     }
-    assert!(!led.bear(30, &costs).is_empty(), "once all is known there is something to do");
+    assert!(!led.bear(30, &costs).is_empty(), "balancing should start once all nodes report");
 }
 
 #[test]
@@ -480,12 +480,12 @@ fn a_new_leader_goes_on_from_what_was_decided() {
     let mut led = cluster(4, 1000);
     let costs = skewed(1000, CORE, 5);
     let first = led.bear(20, &costs);
-    assert!(!first.is_empty(), "it has begun");
+    assert!(!first.is_empty(), "balancing should have started");
     led.lead = Lead::new(led.now, FOUNDER, TERM);
     let second = led.bear(50, &costs);
     let moved = |decisions: &[Decision], slot| decisions.iter().any(|it| it.has_moved(slot));
     assert!(!led.map.slots().any(|slot| moved(&first, slot) && moved(&second, slot)));
-    assert!(led.map.balancing.decisions[0].outcome.is_some(), "what came of it is told");
+    assert!(led.map.balancing.decisions[0].outcome.is_some(), "the new leader records the outcome");
 }
 
 #[test]
@@ -495,7 +495,7 @@ fn slots_stay_where_the_balancer_put_them_when_nodes_come_and_go() {
     led.bear(60, &costs);
     let placed = led.map.balancing.overrides.clone();
     assert!(!placed.is_empty());
-    let (name, announced) = (NodeName::new("n4").expect("a name"), Box::new(announced(4)));
+    let (name, announced) = (NodeName::new("n4").expect("valid name"), Box::new(announced(4)));
     led.apply(Command::Register { name, after: Incarnation(0), announced });
     led.settle(&[FOUNDER, member(2), member(3), member(4)]);
     for of in &placed {
@@ -506,7 +506,7 @@ fn slots_stay_where_the_balancer_put_them_when_nodes_come_and_go() {
     let state = NodeState::Draining;
     led.apply(Command::SetNode { node: NodeId(2), state, weight: Weight::ONE });
     led.settle(&[FOUNDER, member(2), member(3), member(4)]);
-    assert_eq!(led.copies(member(2)), 0, "who leaves keeps nothing");
+    assert_eq!(led.copies(member(2)), 0, "a drained node keeps no slots");
 }
 
 #[test]
@@ -518,8 +518,8 @@ fn memory_is_relieved_where_others_have_room() {
         (report.used, report.limit) = (200_000, 210_000);
         report.slots.iter_mut().for_each(|of| of.len = 1000);
     }
-    assert_eq!(scales(&led.map, &told).causes().next(), None, "nobody has room");
-    told.get_mut(&member(3)).expect("it is there").limit = 420_000;
+    assert_eq!(scales(&led.map, &told).causes().next(), None, "no node has free memory");
+    told.get_mut(&member(3)).expect("the node has a report").limit = 420_000;
     let scales = scales(&led.map, &told);
     assert_eq!(scales.causes().next(), Some(Cause::Memory));
     let (decision, _) = scales.decide(Cause::Memory, (1, 1));
