@@ -1,11 +1,13 @@
-//! The map: which nodes there are, and for each slot who holds it and who orders its operations.
+//! The cluster map: the nodes, and the primary and replicas of each slot.
 //!
-//! It is the state of the metadata log: a function of the commands in the order of their indices, equal on every node at
-//! equal [`Map::idx`]. Nodes publish it to their shards whole; versions share what neither has changed, and slots of equal
-//! history share their configuration (`table`), so a new version costs little.
+//! The map is the state machine of the metadata log. It depends only on the commands in index
+//! order, so all nodes have the same map at the same [`Map::idx`]. A node publishes the whole map
+//! to its shards. New versions are cheap: they share unchanged parts, and slots with the same
+//! history share one configuration (see `table`).
 //!
-//! Invariants, of every slot: no member twice in `isr`, none in `isr` and `filling`; `ver` ≤ `idx`; a primary that serves
-//! is in `isr`. Epoch, generation and ver never decrease; within one log a slot's configurations of equal ver are equal.
+//! Invariants for every slot: no member appears twice in `isr`; no member is in both `isr` and
+//! `filling`; `ver` ≤ `idx`; a serving primary is in `isr`. Epoch, generation and `ver` never
+//! decrease. Within one log, two configurations of a slot with the same `ver` are equal.
 
 pub mod balancing;
 pub mod command;
@@ -29,56 +31,58 @@ use crate::map::node::{Announcement, NodeName, NodeRecord, NodeState};
 use crate::map::slot_set::SlotSet;
 use table::Table;
 
-/// The most members of an in-sync set: the copies that are kept, and those that take their places while slots move.
+/// Maximum size of an in-sync set: the regular replicas plus their replacements during migration.
 pub const ISR_MAX: usize = 12;
-/// The most members that are being filled with one slot at a time.
+/// Maximum number of members that sync one slot at the same time.
 pub const FILLING_MAX: usize = 4;
-/// The longest name of a namespace, in bytes.
+/// Maximum length of a namespace name, in bytes.
 pub const NAMESPACE_NAME_LEN_MAX: usize = 128;
 
-/// No log has more entries than two to this power: as many come in a thousand years.
+/// Base-2 logarithm of the maximum number of entries in one log. Reaching it would take a thousand
+/// years.
 const LOG_LEN_LOG2_MAX: u32 = 40;
-/// Epochs of each slot that a new log leaves out: more than the old one can have begun without its successor's knowing.
+/// Number of epochs that each slot skips when a new log replaces the old one. It exceeds the number
+/// that the old log can have started without the new log's knowledge.
 const EPOCHS_SKIPPED: u64 = 1 << 10;
 
-/// One of these is drawn for a cluster by its first node.
+/// A cluster's identifier, chosen at random by its first node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
-/// A member that is being given a slot's data.
+/// A member that is syncing a slot's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TransferTarget {
-    /// Who.
     pub member: Member,
-    /// The `ver` that began it: what a transfer, its data and its end name.
+    /// The `ver` at which the transfer started. It identifies the transfer in its data and
+    /// completion messages.
     pub transfer_id: MapIdx,
 }
 
 encoded_struct!(TransferTarget { member, transfer_id });
 
-/// Who holds a slot.
+/// The primary and replicas of a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SlotConfig {
-    /// The index that last changed it.
+    /// Log index of the last change to this configuration.
     pub ver: MapIdx,
-    /// Grows with every change of the primary.
+    /// Increases whenever the primary changes.
     pub epoch: Epoch,
-    /// Grows with every reset to empty.
+    /// Increases whenever the slot is reset to empty.
     pub generation: Generation,
-    /// Whether the previous primary had stopped serving when this one was named.
+    /// Whether the previous primary had stopped serving when the current one was appointed.
     pub is_clean: bool,
-    /// Who orders its operations; `None` only before the slot's first reset.
+    /// The member that orders the slot's operations. `None` only before the slot's first reset.
     pub primary: Option<Member>,
-    /// The in-sync set: who holds every acknowledged write.
+    /// The in-sync set: the members that hold every acknowledged write.
     pub isr: ArrayVec<Member, ISR_MAX>,
-    /// Who is being filled.
+    /// Members that are syncing the slot.
     pub filling: ArrayVec<TransferTarget, FILLING_MAX>,
 }
 
 encoded_struct!(SlotConfig { ver, epoch, generation, is_clean, primary, isr, filling });
 
 impl SlotConfig {
-    /// The stint of `member`, when it is being filled.
+    /// Returns the transfer id of `member` if it is syncing this slot.
     #[must_use]
     pub fn transfer_id_of(&self, member: Member) -> Option<MapIdx> {
         self.filling
@@ -88,25 +92,25 @@ impl SlotConfig {
     }
 }
 
-/// Properties of the cluster.
+/// Cluster-wide settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Settings {
-    /// The copies of each slot, primary included: 1 to [`REPLICAS_MAX`].
+    /// Number of replicas per slot, including the primary: 1 to [`REPLICAS_MAX`].
     pub replicas: u8,
-    /// Writes are refused while a slot has fewer in-sync copies: 1 to `replicas`.
+    /// Minimum number of in-sync replicas that a slot needs to accept writes: 1 to `replicas`.
     pub insync_min: u8,
-    /// Whether a slot whose every copy is dead comes back empty without an operator.
+    /// Whether a slot that has lost every replica is reset to empty without an operator.
     pub is_auto_reset: bool,
-    /// The voters: 1, 3 or 5; 0: by the number of nodes.
+    /// Number of voters: 1, 3 or 5, or 0 to derive it from the number of nodes.
     pub voters: u8,
-    /// What a node sends for transfers at most, in bytes a second.
+    /// Maximum rate at which a node sends slot transfers, in bytes per second.
     pub transfer_rate: u64,
 }
 
 encoded_struct!(Settings { replicas, insync_min, is_auto_reset, voters, transfer_rate });
 
 impl Settings {
-    /// Of a cluster that was told nothing.
+    /// The default settings.
     pub const STANDARD: Self = Self {
         replicas: 2,
         insync_min: 1,
@@ -115,7 +119,7 @@ impl Settings {
         transfer_rate: 64 << 20,
     };
 
-    /// Whether each is in its range.
+    /// Returns whether every setting is within its range.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         (1..=REPLICAS_MAX).contains(&self.replicas)
@@ -125,32 +129,32 @@ impl Settings {
     }
 }
 
-/// When a write of a namespace is acknowledged, and what a read needs.
+/// The consistency mode of a namespace: when writes are acknowledged and how reads are validated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AckMode {
-    /// When every in-sync copy has it; reads need read leases.
+    /// Writes are acknowledged once every in-sync replica has them. Reads require read leases.
     #[default]
     Strict,
-    /// At once; a crash may lose the last few milliseconds.
+    /// Writes are acknowledged immediately. A crash may lose the last few milliseconds of writes.
     Relaxed,
-    /// As strict, and reads are confirmed by messages instead of leases.
+    /// Like `Strict`, but reads are confirmed with messages instead of leases.
     Confirm,
 }
 
 encoded_enum!(AckMode, "ack mode" { 0 => Strict, 1 => Relaxed, 2 => Confirm });
 
-/// A namespace in the map.
+/// The settings of one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamespaceRecord {
-    /// Its name; one record has it.
+    /// Unique name.
     pub name: Arc<str>,
-    /// When its writes are acknowledged.
+    /// Acknowledgment mode for writes.
     pub ack: AckMode,
-    /// The time to live of entries that are written without one, in milliseconds.
+    /// TTL of entries that are written without one, in milliseconds.
     pub default_ttl_ms: Option<u64>,
-    /// What it may take on each node, in bytes.
+    /// Memory limit on each node, in bytes.
     pub quota: Option<u64>,
-    /// Whether its entries may be evicted.
+    /// Whether entries may be evicted.
     pub is_evicted: bool,
 }
 
@@ -161,26 +165,26 @@ const _: () = assert!(
     "copies that come and go fit beside those that are kept"
 );
 
-/// The state of the metadata log at one index.
+/// The state of the cluster at one index of the metadata log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Map {
-    /// The index of the log that it reflects.
+    /// Index of the last applied log entry.
     pub idx: MapIdx,
-    /// Which cluster it is of.
     pub cluster: ClusterId,
-    /// Grows when an operator makes one node the only voter.
+    /// Increases when an operator forces one node to become the only voter.
     pub cluster_incarnation: u32,
-    /// The seed of every node's tables of keys.
+    /// Hash seed of the key tables on every node.
     pub hash_seed: u64,
-    /// Properties of the cluster.
     pub settings: Settings,
-    /// When writes are acknowledged of a database that was never changed, and of a namespace that is made and not told.
+    /// Acknowledgment mode of unconfigured databases, and the default for new namespaces.
     pub ack: AckMode,
-    /// What entries may take at a node that was told nothing else when it was started, in bytes; 0: a part of what its machine has.
+    /// Memory limit for entries, in bytes, on nodes that were started without their own limit. 0
+    /// means a fraction of the machine's memory.
     pub memory: u64,
-    /// What the balancer has decided.
+    /// The balancer's settings, overrides and decisions.
     pub balancing: Arc<Balancing>,
-    /// Members that may still serve without a metadata lease, each with the index at which [`Settings::is_auto_reset`] was switched on.
+    /// Members that may still be serving without a metadata lease, each with the index at which
+    /// [`Settings::is_auto_reset`] was enabled.
     pub(crate) unleased: Arc<BTreeMap<Member, MapIdx>>,
     pub(crate) nodes: Arc<BTreeMap<NodeId, NodeRecord>>,
     pub(crate) node_next: NodeId,
@@ -189,25 +193,23 @@ pub struct Map {
     table: Table,
 }
 
-/// The identity of a new cluster.
+/// Parameters for bootstrapping a new cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Founding {
-    /// Its id.
     pub cluster: ClusterId,
-    /// The seed of its tables of keys.
+    /// Hash seed of the key tables.
     pub hash_seed: u64,
-    /// Its properties.
     pub settings: Settings,
-    /// How many slots it has, from the first on: [`SLOTS`]; fewer only where all keys are known beforehand, as in simulations.
-    /// The others keep generation 0 and are nobody's.
+    /// Number of slots in use, counted from slot 0. This is [`SLOTS`] except where all keys are
+    /// known in advance, as in simulations. Unused slots stay at generation 0 and have no owner.
     pub slots: u16,
 }
 
-/// The number of the first node of a cluster.
+/// The member that bootstraps a cluster.
 pub const FOUNDER: Member = Member { node: NodeId(1), incarnation: Incarnation(1) };
 
 impl Map {
-    /// The map of a cluster of one node, which is the primary of every slot: index 1.
+    /// Creates the initial map, at index 1, in which a single node is the primary of every slot.
     #[must_use]
     pub fn founded(founding: Founding, name: NodeName, announced: Announcement) -> Self {
         let idx = MapIdx(1);
@@ -245,7 +247,8 @@ impl Map {
         }
     }
 
-    /// The map before anything of the cluster is known: index 0, no nodes, no holder of any slot.
+    /// Creates the placeholder map of a node that has not joined yet: index 0, no nodes and no slot
+    /// owners.
     #[must_use]
     pub fn unknown() -> Self {
         Self {
@@ -266,13 +269,16 @@ impl Map {
         }
     }
 
-    /// The map that a new log of the same cluster begins with, which `by` keeps, when the voters of the old one are gone for good. Its index is
-    /// beyond any that the old one can still reach, so whoever hears of both takes this one for newer.
+    /// Returns the initial map of a replacement log that node `by` starts after the old log's
+    /// voters are permanently lost. Its index is beyond any that the old log can reach, so a node
+    /// that sees both treats this one as newer.
     ///
-    /// Every slot begins a new epoch: a survivor may have promised one that only the lost voters' map had, and would never serve or follow below it.
+    /// Every slot starts a new epoch. A survivor may have promised an epoch that only the lost
+    /// voters' map contained, and it would never serve or follow at a lower one.
     #[must_use]
     pub fn taken_over(&self, by: NodeId) -> Self {
-        // Two that take over at a time begin logs of different numbers, of which the greater one is followed.
+        // If two nodes do this concurrently, their logs get different numbers and the higher one
+        // wins.
         let cluster_incarnation = self.cluster_incarnation.saturating_add(1 + by.0);
         let first = u64::from(cluster_incarnation) << LOG_LEN_LOG2_MAX;
         let idx = MapIdx(first.max(self.idx.0.saturating_add(1)));
@@ -286,30 +292,31 @@ impl Map {
         map
     }
 
-    /// Who holds `slot`.
+    /// Returns the configuration of `slot`.
     #[inline]
     #[must_use]
     pub fn slot(&self, slot: Slot) -> &SlotConfig {
         self.table.get(slot)
     }
 
-    /// The slots that the cluster has.
+    /// Returns the slots in use.
     pub fn slots(&self) -> impl Iterator<Item = Slot> + '_ {
         Slot::all().take_while(|&slot| self.slot(slot).generation > Generation(0))
     }
 
-    /// The configurations that slots have, each with the number of slots that have it. Two of them may be equal.
+    /// Returns the slot configurations, each with the number of slots that share it. The same
+    /// configuration may appear twice.
     pub fn configs(&self) -> impl Iterator<Item = (&SlotConfig, u16)> {
         self.table.configs()
     }
 
-    /// The slots for whose configuration `is_it` holds.
+    /// Returns the slots whose configuration satisfies `is_it`.
     pub fn slots_where(&self, is_it: impl Fn(&SlotConfig) -> bool) -> SlotSet {
         self.table.slots_where(is_it)
     }
 
-    /// Does `change`, a function of the configuration alone, to each slot of `slots` that has not changed since `as_of`; it says whether it
-    /// did anything.
+    /// Applies `change` to each of `slots` that has not changed since `as_of`. `change` must depend
+    /// only on the configuration, and returns whether it modified it.
     pub(crate) fn change_slots(
         &mut self,
         (slots, as_of): (&SlotSet, MapIdx),
@@ -325,12 +332,13 @@ impl Map {
         });
     }
 
-    /// The slots whose configuration is another one in `older`, in ascending order.
+    /// Returns the slots whose configuration differs from `older`, in ascending order.
     pub fn changed_since<'m>(&'m self, older: &'m Self) -> impl Iterator<Item = Slot> + 'm {
         self.changed_of_shard(older, (0, 0))
     }
 
-    /// As [`Map::changed_since`], of every 2^`log2`-th slot from `first` on alone: those of a shard.
+    /// Like [`Map::changed_since`], but only for one shard's slots: every 2^`log2`-th slot,
+    /// starting at `first`.
     pub fn changed_of_shard<'m>(
         &'m self,
         older: &'m Self,
@@ -340,68 +348,71 @@ impl Map {
         self.table.changed(&older.table, (first, log2), log(self) == log(older))
     }
 
-    /// The nodes, in the order of their numbers.
+    /// Returns the nodes in id order.
     pub fn nodes(&self) -> impl Iterator<Item = (NodeId, &NodeRecord)> {
         self.nodes.iter().map(|(&id, record)| (id, record))
     }
 
-    /// The node of this number.
+    /// Looks up a node by id.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<&NodeRecord> {
         self.nodes.get(&id)
     }
 
-    /// The node of this name.
+    /// Looks up a node by name.
     #[must_use]
     pub fn named(&self, name: &NodeName) -> Option<(NodeId, &NodeRecord)> {
         self.nodes().find(|(_, record)| record.name == *name)
     }
 
-    /// The number that the next new namespace gets. None is given twice.
+    /// Returns the id that the next new namespace will get. Ids are never reused.
     #[must_use]
     pub fn namespace_next(&self) -> NamespaceId {
         self.namespace_next
     }
 
-    /// When writes of each namespace are acknowledged, the databases first.
+    /// Returns the acknowledgment mode of every namespace, starting with the unconfigured
+    /// databases.
     pub fn acks(&self) -> impl Iterator<Item = (NamespaceId, AckMode)> {
         let is_untold = |id: &NamespaceId| !self.namespaces.contains_key(id);
         let untold = (0..DATABASES).map(NamespaceId).filter(is_untold).map(|id| (id, self.ack));
         untold.chain(self.namespaces().map(|(id, record)| (id, record.ack)))
     }
 
-    /// Whether writes of all namespaces are acknowledged when every in-sync copy has them, and reads need leases.
+    /// Returns whether every namespace uses [`AckMode::Strict`].
     #[must_use]
     pub fn is_strict(&self) -> bool {
         self.ack == AckMode::Strict
             && self.namespaces.values().all(|record| record.ack == AckMode::Strict)
     }
 
-    /// The namespaces that were made, and the databases that were changed, in the order of their numbers.
+    /// Returns the created namespaces and the configured databases, in id order.
     pub fn namespaces(&self) -> impl Iterator<Item = (NamespaceId, &NamespaceRecord)> {
         self.namespaces.iter().map(|(&id, record)| (id, record))
     }
 
-    /// Whether this incarnation is its node's last and not declared dead.
+    /// Returns whether `member` is its node's latest incarnation and has not been declared dead.
     #[must_use]
     pub fn is_alive(&self, member: Member) -> bool {
         self.node(member.node)
             .is_some_and(|node| node.is_alive && node.incarnation == member.incarnation)
     }
 
-    /// Whether a newer process registered under the member's name: its memory is gone for certain.
+    /// Returns whether a newer process has registered under the member's name, which proves that
+    /// the member's data is gone.
     #[must_use]
     pub fn is_proven_dead(&self, member: Member) -> bool {
         self.node(member.node).is_some_and(|node| node.incarnation > member.incarnation)
     }
 
-    /// Whether `member` is known to stop serving when no metadata leader answers it. Only then does its silence allow to reset its slots.
+    /// Returns whether `member` is known to stop serving when it loses contact with the metadata
+    /// leader. Only then may its slots be reset because it is unresponsive.
     #[must_use]
     pub fn is_leased(&self, member: Member) -> bool {
         self.settings.is_auto_reset && !self.unleased.contains_key(&member)
     }
 
-    /// Whether no slot has a copy at `member`, or is to get one.
+    /// Returns whether `member` neither holds nor is syncing any slot.
     #[must_use]
     pub fn is_empty_handed(&self, member: Member) -> bool {
         let is_of_it = |config: &SlotConfig| {
@@ -412,22 +423,22 @@ impl Map {
         !self.configs().any(|(config, _)| is_of_it(config))
     }
 
-    /// How many nodes may hold data.
+    /// Returns the number of live data nodes.
     #[must_use]
     pub fn takers(&self) -> usize {
         self.nodes.values().filter(|record| record.takes_data()).count()
     }
 
-    /// The members that are alive, in the order of their nodes.
+    /// Returns the live members in node id order.
     pub fn members(&self) -> impl Iterator<Item = Member> {
         self.nodes().filter(|(_, record)| record.is_alive).map(|(id, record)| record.member(id))
     }
 
-    /// Checks what must always hold.
+    /// Checks the map's invariants.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// If an invariant is violated.
     pub fn check_invariants(&self) {
         self.table.check_invariants();
         for slot in Slot::all() {
@@ -475,12 +486,13 @@ impl Encode for Map {
         self.node_next.encode(out);
         encode_table(&self.namespaces, out);
         self.namespace_next.encode(out);
-        // Runs of equal configurations: a new cluster's map is a few dozen bytes.
+        // Run-length encoding keeps a new cluster's map to a few dozen bytes.
         for (count, config) in self.table.runs() {
             (count as u64).encode(out);
             config.encode(out);
         }
-        // Told by the end of the bytes when it is the usual one: a map is the last of what carries it.
+        // Trailing fields with default values are omitted. The decoder detects this from the end of
+        // the input, so a map must be the last item in any message.
         let is_balancing = *self.balancing != Balancing::default();
         let is_told = [
             self.ack != AckMode::Strict,
@@ -527,7 +539,8 @@ impl Decode for Map {
             first += count;
         }
         map.table = Table::of_runs(runs);
-        // Maps of before end here, and so does one of the usual mode: one map has one encoding.
+        // The remaining fields are optional and absent from older formats. The last one present
+        // must not have its default value, so that each map has exactly one encoding.
         let mut is_told = true;
         if !reader.is_empty() {
             map.ack = AckMode::decode(reader)?;

@@ -1,4 +1,4 @@
-//! What the map keeps of balancing: how it is tuned, the slots that were moved because of it, and why.
+//! Balancer state stored in the map: settings, placement overrides, and decision history.
 
 use arrayvec::ArrayVec;
 use ringhold_types::id::NodeId;
@@ -9,56 +9,58 @@ use crate::codec::{encoded_enum, encoded_struct};
 use crate::map::slot_set::SlotSet;
 use crate::timing::HOT_KEY_LEASE_MAX;
 
-/// So many decisions are kept; the oldest goes first.
+/// Maximum number of decisions kept. The oldest is dropped first.
 pub const DECISIONS_MAX: usize = 64;
-/// So many lists of owners can have slots of their own; the one with the fewest slots gives way to another.
+/// Maximum number of overrides, one per distinct owner list. Beyond it, the override with the
+/// fewest slots is dropped.
 const OVERRIDES_MAX: usize = 1024;
-/// The most nodes, moves or alternatives that one decision names.
+/// Maximum number of nodes, moves or alternatives listed in one decision.
 pub const NAMED_MAX: usize = 64;
 
-/// How much a node has for its share, in thousandths: 1000 is its fair part of the cluster's load.
+/// A node's load in thousandths of its fair share, so that 1000 is exactly fair.
 pub type Level = u32;
 
-/// How much each measure counts in the load of a slot; at least one of them does.
+/// Weights of the metrics that make up a slot's load. At least one must be nonzero.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Mix {
-    /// Processor time.
+    /// Weight of CPU time.
     pub cpu: u8,
-    /// Bytes of requests and answers.
+    /// Weight of request and reply bytes.
     pub bytes: u8,
-    /// Requests.
+    /// Weight of the request count.
     pub operations: u8,
 }
 
 encoded_struct!(Mix { cpu, bytes, operations });
 
-/// When the balancer acts, and how much it may do.
+/// The balancer's thresholds and limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tuning {
-    /// Whether it does anything.
+    /// Whether the balancer is enabled.
     pub is_on: bool,
-    /// It begins when a node has so much.
+    /// Load level of a node at which balancing starts.
     pub threshold: Level,
-    /// It moves slots until no node has more than this: 1000 to `threshold`.
+    /// Target level: slots are moved until no node exceeds it. Between 1000 and `threshold`.
     pub goal: Level,
-    /// The threshold must have been passed for so many seconds.
+    /// Time for which the threshold must be exceeded before the balancer acts, in seconds.
     pub hold_s: u32,
-    /// After slots have moved nothing is concluded for so many seconds: what they cost is measured anew. At least 1.
+    /// Time to wait after a move while slot costs are measured again, in seconds. At least 1.
     pub settle_s: u32,
-    /// A slot that was moved stays for so many seconds, 900 at most.
+    /// Time before a moved slot may move again, in seconds. At most 900.
     pub cooldown_s: u32,
-    /// The most slots whose data moves at a time, 1024 at most; slots that are handed over to a node that has them are not counted.
+    /// Maximum number of slots copied at a time, up to 1024. Hand-overs to an existing replica do
+    /// not count.
     pub copies_max: u32,
-    /// The most data that moves because of load, in bytes a second.
+    /// Maximum rate of data moved to balance load, in bytes per second.
     pub rate: u64,
-    /// While no node uses so many thousandths of a processor, load is no reason to move anything.
+    /// CPU use, in thousandths of a core, that some node must reach before load is balanced.
     pub busy_min: u32,
-    /// What counts as load.
+    /// Weights of the load metrics.
     pub mix: Mix,
-    /// A read that clients of one worker ask so often a second of a node without the key is answered there (docs/design/hot-keys.md); 0:
-    /// none is.
+    /// Reads of one key per second and worker at which a node that does not own the key starts
+    /// serving it locally (docs/design/hot-keys.md). 0 disables this.
     pub spread_from: u32,
-    /// For so many milliseconds at a time, 1 to 50; writes to the key wait for so long at most.
+    /// Duration of a hot-key lease, 1 to 50 milliseconds. Writes to the key wait at most this long.
     pub loan_ms: u32,
 }
 
@@ -78,7 +80,7 @@ encoded_struct!(Tuning {
 });
 
 impl Tuning {
-    /// Of a cluster that was told nothing.
+    /// The default settings.
     pub const STANDARD: Self = Self {
         is_on: true,
         threshold: 1100,
@@ -94,7 +96,7 @@ impl Tuning {
         loan_ms: 20,
     };
 
-    /// Whether each is in its range.
+    /// Returns whether every setting is within its range.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         const DAY_S: u32 = 86_400;
@@ -117,120 +119,113 @@ impl Default for Tuning {
     }
 }
 
-/// Slots whose owners placement does not choose.
+/// A set of slots whose owners override placement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Override {
-    /// Their owners, the primary first; placement finds those that are missing.
+    /// The owners, primary first. Placement chooses any remaining replicas.
     pub owners: ArrayVec<NodeId, { REPLICAS_MAX as usize }>,
-    /// The slots.
     pub slots: SlotSet,
 }
 
 encoded_struct!(Override { owners, slots });
 
-/// Why the balancer looked for something better.
+/// The reason for a balancing decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// A node has more load than its share.
+    /// A node has more than its share of the load.
     Load,
-    /// A node's memory is nearly full, and others have room.
+    /// A node's memory is nearly full while other nodes have free memory.
     Memory,
 }
 
 encoded_enum!(Cause, "cause" { 0 => Load, 1 => Memory });
 
-/// A way to make it better.
+/// A way to correct an imbalance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Means {
-    /// To leave everything where it is.
+    /// Leave all slots where they are.
     Nothing,
-    /// That backups become primaries: no data moves.
+    /// Promote backups to primaries, which moves no data.
     HandOvers,
-    /// That data moves, too.
+    /// Also copy slots to other nodes.
     Copies,
-    /// That clients ask the node that has a key, or all nodes alike: the one with most sends on what it does not have. Nobody but they can do that.
+    /// Have clients send requests to the key's owner, or evenly to all nodes, because the busiest
+    /// node is forwarding requests. Only the clients can make this change.
     Clients,
 }
 
 encoded_enum!(Means, "means" { 0 => Nothing, 1 => HandOvers, 2 => Copies, 3 => Clients });
 
-/// What a way would have led to.
+/// The predicted result of one strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Alternative {
-    /// Which way.
     pub means: Means,
-    /// What the node with most would have.
+    /// Predicted level of the most loaded node.
     pub level: Level,
-    /// The data that would move, in bytes.
+    /// Amount of data that would move, in bytes.
     pub len: u64,
 }
 
 encoded_struct!(Alternative { means, level, len });
 
-/// What a node has, and what it was to have.
+/// A node's level before a decision and its predicted level afterward.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Figure {
-    /// The node.
     pub node: NodeId,
-    /// What it had.
     pub before: Level,
-    /// What it was to have.
     pub predicted: Level,
 }
 
 encoded_struct!(Figure { node, before, predicted });
 
-/// Slots that go from one node to another.
+/// A set of slots that move from one node to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shift {
-    /// Who had them.
     pub from: NodeId,
-    /// Who gets them.
     pub to: NodeId,
-    /// Whether their data moves; otherwise the other one has it already.
+    /// Whether the data must be copied. If not, the destination already has a replica.
     pub is_copied: bool,
-    /// The slots.
     pub slots: SlotSet,
 }
 
 encoded_struct!(Shift { from, to, is_copied, slots });
 
-/// A decision of the balancer, with what it was made from.
+/// A balancer decision and the measurements behind it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
-    /// Its number, from 1 on.
+    /// Sequence number, starting at 1.
     pub number: u64,
-    /// When it was made, in milliseconds since 1970.
+    /// Time of the decision, in milliseconds since the Unix epoch.
     pub at_ms: u64,
-    /// Why.
     pub cause: Cause,
-    /// What was chosen, and what it was to lead to; [`Means::Nothing`]: no way was found.
+    /// The chosen strategy and its predicted result. [`Means::Nothing`] if no strategy helps.
     pub chosen: Alternative,
-    /// What was not.
+    /// The strategies that were considered and rejected.
     pub refused: Vec<Alternative>,
-    /// The nodes that it is about.
+    /// Levels of the nodes involved.
     pub figures: Vec<Figure>,
-    /// What moves.
+    /// The slots to move.
     pub shifts: Vec<Shift>,
-    /// The slot with most load at the node with most, when it stands in the way: it cannot be divided.
+    /// The busiest node's heaviest slot, if it prevents balancing. A slot cannot be split.
     pub heaviest: Option<Slot>,
-    /// What came of it; `None`: that is not known yet.
+    /// The result, or `None` if it is not known yet.
     pub outcome: Option<Outcome>,
 }
 
-/// What came of a decision.
+/// The result of a decision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// The node with most had this once it was carried out.
+    /// The decision was carried out and its effect was measured.
     Measured {
-        /// So much.
+        /// Level of the most loaded node afterward.
         level: Level,
     },
-    /// Nodes came or went meanwhile: it is not to be compared.
+    /// Nodes joined or left in the meantime, so the levels are not comparable.
     Disturbed,
-    /// Slots did not get to where they were to go; those stay where they are.
+    /// The moves stalled. Slots that had not moved stay where they are.
     GivenUp,
-    /// The balancer was paused before all slots were where they were to go; the others stay where they are.
+    /// The balancer was paused before the moves finished. Slots that had not moved stay where they
+    /// are.
     Cancelled,
 }
 
@@ -254,19 +249,19 @@ encoded_struct!(Decision {
 });
 
 impl Decision {
-    /// What the node with most had when it was made.
+    /// Returns the level of the most loaded node at the time of the decision.
     #[must_use]
     pub fn before(&self) -> Level {
         self.figures.iter().map(|figure| figure.before).max().unwrap_or_default()
     }
 
-    /// Whether it moved `slot`.
+    /// Returns whether the decision moves `slot`.
     #[must_use]
     pub fn has_moved(&self, slot: Slot) -> bool {
         self.shifts.iter().any(|shift| shift.slots.contains(slot))
     }
 
-    /// Whether it is about `node`.
+    /// Returns whether the decision involves `node`.
     #[must_use]
     pub fn names(&self, node: NodeId) -> bool {
         self.figures.iter().any(|figure| figure.node == node)
@@ -279,28 +274,28 @@ impl Decision {
     }
 }
 
-/// What the map has of balancing.
+/// The balancer's state in the map.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Balancing {
-    /// When the balancer acts.
     pub tuning: Tuning,
-    /// The slots that it placed, each at most once; in the order of their owners.
+    /// Placement overrides, sorted by owner list. Each slot appears at most once.
     pub overrides: Vec<Override>,
-    /// Its last decisions, the oldest first.
+    /// The most recent decisions, oldest first.
     pub decisions: Vec<Decision>,
 }
 
 encoded_struct!(Balancing { tuning, overrides, decisions });
 
 impl Balancing {
-    /// The owners that `slot` is to have whatever placement wants, the primary first; empty: placement decides.
+    /// Returns the overriding owners of `slot`, primary first, or an empty slice if placement
+    /// decides.
     #[must_use]
     pub fn owners_of(&self, slot: Slot) -> &[NodeId] {
         let of = self.overrides.iter().find(|of| of.slots.contains(slot));
         of.map_or(&[], |of| &of.owners)
     }
 
-    /// The slots that have other owners here than in `older`.
+    /// Returns the slots whose override differs from `older`.
     #[must_use]
     pub fn changed_since(&self, older: &Self) -> SlotSet {
         let mut changed = SlotSet::default();
@@ -315,13 +310,13 @@ impl Balancing {
         changed
     }
 
-    /// The number of the next decision.
+    /// Returns the number of the next decision.
     #[must_use]
     pub fn next(&self) -> u64 {
         self.decisions.last().map_or(1, |last| last.number + 1)
     }
 
-    /// Has these slots have these owners; none: placement decides again.
+    /// Overrides the owners of `slots`. An empty `owners` removes the override.
     pub(crate) fn place(&mut self, slots: &SlotSet, owners: &[NodeId]) {
         for of in &mut self.overrides {
             slots.iter().for_each(|slot| of.slots.remove(slot));
@@ -343,12 +338,12 @@ impl Balancing {
         }
     }
 
-    /// Keeps a decision, if it is the next one.
+    /// Appends a decision to the history if it has the next sequence number.
     pub(crate) fn note(&mut self, decision: &Decision) {
         if decision.number != self.next() || !decision.is_bounded() {
             return;
         }
-        // That nothing could be done is told once.
+        // Of consecutive decisions to do nothing, keep only the latest.
         let is_nothing = |it: &Decision| it.chosen.means == Means::Nothing;
         self.decisions.pop_if(|last| is_nothing(last) && is_nothing(decision));
         if self.decisions.len() >= DECISIONS_MAX {
@@ -357,7 +352,7 @@ impl Balancing {
         self.decisions.push(decision.clone());
     }
 
-    /// Notes what came of a decision; it is said once.
+    /// Records the outcome of a decision, unless it already has one.
     pub(crate) fn conclude(&mut self, number: u64, outcome: Outcome) {
         let decision = self.decisions.iter_mut().find(|decision| decision.number == number);
         if let Some(decision) = decision {

@@ -1,8 +1,10 @@
-//! The commands of the metadata log, and what they do to the map (docs/design/replication.md, section 4).
+//! Commands of the metadata log and their effects on the map (docs/design/replication.md, section
+//! 4).
 //!
-//! Every command about slots is a compare-and-set: it names the map index it was decided on (`as_of`), and is skipped
-//! for each slot whose configuration changed after that. What a leader measured (that a member is dead, that a slot is
-//! lost) holds only in the Raft term it was measured in. So commands may be repeated, arrive late and in any order.
+//! Every slot command is a compare-and-set. It carries the map index that it was based on (`as_of`)
+//! and skips each slot whose configuration has changed since. A leader's observation, such as a
+//! dead member or a lost slot, is valid only in the Raft term in which it was made. Commands may
+//! therefore be duplicated, delayed or reordered.
 
 #[cfg(test)]
 mod tests;
@@ -26,166 +28,150 @@ use crate::map::{
 use crate::testing::coverage::mark;
 use crate::testing::mutants::{Rule, without};
 
-/// The slots that a command is about, and when that was decided.
+/// The slots that a command applies to, and the map index that it was based on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// The slots.
     pub slots: SlotSet,
-    /// The map index that it was decided on.
+    /// Slots that changed after this index are skipped.
     pub as_of: MapIdx,
 }
 
 encoded_struct!(Batch { slots, as_of });
 
-/// A change of the map that somebody asks for.
+/// A requested change to the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// A process starts under a name. Proof of death of the name's previous incarnation.
+    /// Registers a new process under a node name. This proves that the name's previous incarnation
+    /// is dead.
     Register {
-        /// The name.
         name: NodeName,
-        /// The name's last incarnation, as the process knows it; 0: there was none.
+        /// The name's latest incarnation as known to the process, or 0 if there was none.
         after: Incarnation,
-        /// What the process says of itself.
+        /// The process's addresses and attributes.
         announced: Box<Announcement>,
     },
-    /// A member is dead for good.
+    /// Declares a member permanently dead.
     DeclareDead {
-        /// Which one.
         member: Member,
-        /// The Raft term that it was measured in; `None`: an operator, or the member itself as its last act.
+        /// The Raft term in which the failure was observed. `None` if an operator or the departing
+        /// member itself made the request.
         term: Option<u64>,
     },
-    /// A primary goes on without a backup.
+    /// Removes a backup from the in-sync set at the primary's request.
     RemoveReplica {
-        /// Where.
         batch: Batch,
         /// The primary.
         by: Member,
-        /// The backup.
+        /// The backup to remove.
         victim: Member,
-        /// Whether the backup did not fail: it moves away or gave up.
+        /// Whether the removal is planned rather than a failure: the replica is migrating or the
+        /// backup gave it up.
         is_planned: bool,
     },
-    /// An in-sync backup becomes primary.
+    /// Promotes an in-sync backup to primary.
     TakeOver {
-        /// Where.
         batch: Batch,
-        /// The backup.
+        /// The backup to promote.
         by: Member,
     },
-    /// A member that was filled is in sync.
+    /// Adds a member that has finished syncing to the in-sync set.
     AddReplica {
-        /// Where.
         batch: Batch,
         /// The primary.
         by: Member,
-        /// The member.
+        /// The member to add.
         who: Member,
-        /// The stint it was filled in.
+        /// The transfer that synced the member.
         transfer_id: MapIdx,
     },
-    /// A primary that has stopped serving names its successor.
+    /// Passes the primary role to a successor after the primary has stopped serving.
     HandOver {
-        /// Where.
         batch: Batch,
-        /// The primary.
+        /// The current primary.
         by: Member,
-        /// The successor, in sync.
+        /// The successor, which must be in sync.
         to: Member,
     },
-    /// Who is to be filled.
+    /// Sets the members that sync the slots.
     SetFilling {
-        /// Where.
         batch: Batch,
-        /// Exactly these, at most [`FILLING_MAX`].
+        /// The complete list of transfer targets, at most [`FILLING_MAX`].
         members: Vec<Member>,
         /// The Raft term of the leader that chose them.
         term: u64,
     },
-    /// A slot whose every in-sync copy is dead comes back empty.
+    /// Resets slots to empty when all their in-sync replicas are dead.
     Reset {
-        /// Where.
         batch: Batch,
-        /// Its new primary.
+        /// The new primary.
         to: Member,
-        /// The Raft term of the leader that saw it.
+        /// The Raft term of the leader that observed the loss.
         term: u64,
     },
-    /// A member gives up its void copies.
+    /// Removes a member's invalid replicas from the in-sync set at its own request.
     Resign {
-        /// Where.
         batch: Batch,
-        /// The member.
+        /// The member that gives up its replicas.
         by: Member,
     },
-    /// What a node is meant to do, and its weight.
+    /// Sets a node's state and weight.
     SetNode {
-        /// The node.
         node: NodeId,
-        /// What it is meant to do.
         state: NodeState,
-        /// Its weight.
         weight: Weight,
     },
-    /// Properties of the cluster.
+    /// Replaces the cluster settings.
     SetCluster {
-        /// All of them.
         settings: Settings,
     },
-    /// A namespace is made or changed; the name says which.
+    /// Creates or updates the namespace with the record's name.
     PutNamespace {
-        /// What it is to be.
         record: NamespaceRecord,
     },
-    /// A namespace takes no more requests, and its entries go.
+    /// Drops a namespace: it stops accepting requests and its entries are deleted.
     DropNamespace {
-        /// Which one.
         namespace: NamespaceId,
     },
-    /// What a node shares its fate with, until its next process announces it anew.
+    /// Sets a node's zone (failure domain) until its next process announces one.
     SetZone {
-        /// The node.
         node: NodeId,
-        /// Its zone, at most [`ZONE_LEN_MAX`] bytes; empty: nothing known.
+        /// At most [`ZONE_LEN_MAX`] bytes. Empty if unknown.
         zone: Arc<str>,
     },
-    /// When writes are acknowledged where no namespace says it.
+    /// Sets the default acknowledgment mode.
     SetAck {
-        /// When.
         ack: AckMode,
     },
-    /// What entries may take at a node that was told nothing else.
+    /// Sets the default memory limit for entries on each node.
     SetMemory {
-        /// In bytes; 0: a part of what its machine has.
+        /// Limit in bytes, or 0 for a fraction of the machine's memory.
         memory: u64,
     },
-    /// When the balancer acts.
+    /// Replaces the balancer settings.
     SetBalancer {
-        /// When, and how much it may do.
         tuning: Tuning,
     },
-    /// A decision of the balancer.
+    /// Records a balancer decision.
     BalancerRecord {
-        /// What was decided; its number is the next one.
+        /// The decision, which must have the next sequence number.
         decision: Box<Decision>,
-        /// Who is to own which slots for it, whatever placement wants. Without owners placement decides again.
+        /// Placement overrides that carry out the decision. An override without owners returns its
+        /// slots to normal placement.
         overrides: Vec<Override>,
-        /// The map index that it was decided on.
+        /// The map index that the decision was based on.
         as_of: MapIdx,
     },
-    /// What came of it.
+    /// Records the outcome of a balancer decision.
     BalancerOutcome {
         /// The decision's number.
         number: u64,
-        /// What.
         outcome: Outcome,
     },
-    /// A member has learnt that [`Settings::is_auto_reset`] was switched on: it serves under a metadata lease.
+    /// Confirms that a member has seen [`Settings::is_auto_reset`] enabled and now serves only
+    /// under a metadata lease.
     Leased {
-        /// The member.
         by: Member,
-        /// The map index that it has applied.
+        /// The map index that the member has applied.
         as_of: MapIdx,
     },
 }
@@ -214,7 +200,7 @@ encoded_enum!(Command, "command" {
 });
 
 impl Command {
-    /// The member that must be the one who asks for it; `None`: anybody may.
+    /// Returns the only member that may request this command, or `None` if any member may.
     #[must_use]
     pub fn by(&self) -> Option<Member> {
         match self {
@@ -243,12 +229,13 @@ impl Command {
 }
 
 impl Map {
-    /// Applies the commands of the log entry at `idx`, of Raft term `term`, in their order. A command whose precondition
-    /// does not hold changes nothing. Whether anything was changed is seen by the caller, which keeps the map before.
+    /// Applies, in order, the commands of the log entry with index `idx` and Raft term `term`. A
+    /// command whose precondition fails has no effect. To detect changes, the caller compares the
+    /// result with the previous map.
     ///
     /// # Panics
     ///
-    /// When `idx` is not after the map's: an entry is applied once.
+    /// If `idx` is not greater than the map's index. Each entry is applied once.
     pub fn apply(&mut self, idx: MapIdx, term: u64, commands: &[Command]) {
         assert!(idx > self.idx, "the log is applied in its order");
         self.idx = idx;
@@ -257,13 +244,13 @@ impl Map {
         }
     }
 
-    /// Whether the command, committed next and in this term, would change anything.
+    /// Returns whether `command` would change the map if it were committed next, in `term`.
     #[must_use]
     pub fn is_changed_by(&self, term: u64, command: &Command) -> bool {
         let mut after = self.clone();
         after.apply(MapIdx(self.idx.0 + 1), term, std::slice::from_ref(command));
         after.idx = self.idx;
-        // Chunks that both share are not compared.
+        // The comparison skips the parts that both maps share.
         after != *self
     }
 
@@ -442,12 +429,13 @@ impl Map {
         }
     }
 
-    /// Whether what a member asks for its slots counts.
+    /// Returns whether slot commands from `by` are accepted.
     fn may_ask(&self, by: Member) -> bool {
         self.is_alive(by) || without(Rule::ByAlive)
     }
 
-    /// Does `change` to each slot of the batch that is as it was when the batch was decided; it says whether it did.
+    /// Applies `change` to each slot of the batch that is unchanged since `batch.as_of`. `change`
+    /// returns whether it modified the configuration.
     fn each(&mut self, batch: &Batch, change: impl FnMut(&mut SlotConfig, MapIdx) -> bool) {
         self.change_slots((&batch.slots, batch.as_of), change);
     }
@@ -487,8 +475,8 @@ impl Map {
         Arc::make_mut(&mut self.nodes).insert(id, record);
     }
 
-    /// Where nodes are replaced under new names again and again, the dead ones that came first are forgotten. One of them that comes
-    /// back is a new node.
+    /// Removes the oldest dead nodes beyond `NODES_DEAD_MAX`, so that repeatedly replacing nodes
+    /// under new names does not fill the map. A removed node that returns is treated as new.
     fn forget_dead(&mut self) {
         let dead = self.nodes.iter().filter(|(_, record)| !record.is_alive);
         let dead: Vec<Member> = dead.map(|(&id, record)| record.member(id)).collect();
@@ -518,7 +506,7 @@ impl Map {
         let made = self.namespaces().filter(|(id, _)| id.0 >= DATABASES).count();
         let id = match known.or_else(|| database(&record.name)) {
             Some(id) => id,
-            // The databases are there always, with a record or without.
+            // The databases always exist, with or without a record.
             None if made + usize::from(DATABASES) >= NAMESPACES_MAX => return,
             None => self.namespace_next,
         };
@@ -528,7 +516,7 @@ impl Map {
     }
 }
 
-/// The database that a namespace's name is one of: `default`, and `db1` to `db15`.
+/// Returns the id of the database called `name`: `default`, or `db1` to `db15`.
 fn database(name: &str) -> Option<NamespaceId> {
     if name == "default" {
         return Some(NamespaceId::DEFAULT);
@@ -536,7 +524,7 @@ fn database(name: &str) -> Option<NamespaceId> {
     (1..DATABASES).find(|number| name == format!("db{number}")).map(NamespaceId)
 }
 
-/// Takes a member out of the in-sync set; whether it was there.
+/// Removes `member` from the in-sync set and returns whether it was present.
 fn leave(config: &mut SlotConfig, member: Member) -> bool {
     let before = config.isr.len();
     config.isr.retain(|other| *other != member);
@@ -549,7 +537,8 @@ fn promote(config: &mut SlotConfig, member: Member, is_clean: bool) {
     config.is_clean = is_clean;
 }
 
-/// Whom a slot is filled into, from `idx` on; who was being filled before keeps its stint.
+/// Sets a slot's transfer targets and returns whether they changed. New targets get transfer id
+/// `idx`, and existing ones keep theirs.
 fn fill(config: &mut SlotConfig, members: &[Member], idx: MapIdx) -> bool {
     let before = config.filling.clone();
     if members.iter().any(|member| config.isr.contains(member)) {

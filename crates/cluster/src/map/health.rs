@@ -1,4 +1,4 @@
-//! How well a cluster is, by its map: what people and their monitors are told.
+//! Cluster health figures derived from the map, for operators and monitoring.
 
 #[cfg(test)]
 mod tests;
@@ -7,17 +7,17 @@ use ringhold_types::id::Generation;
 
 use crate::map::{Map, SlotConfig};
 
-/// Nodes, by whether they are there.
+/// Numbers of live and dead nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeCounts {
-    /// Nodes that are not declared dead.
+    /// Nodes that have not been declared dead.
     pub alive: usize,
-    /// Nodes that died without having left in order, and are not back.
+    /// Nodes that died without a graceful leave and have not returned.
     pub dead: usize,
 }
 
 impl NodeCounts {
-    /// Those of `map`.
+    /// Counts the nodes of `map`.
     #[must_use]
     pub fn of(map: &Map) -> Self {
         let mut nodes = Self::default();
@@ -29,23 +29,24 @@ impl NodeCounts {
     }
 }
 
-/// Slots, by how well they are kept.
+/// Numbers of slots by replication state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SlotCounts {
     /// Slots with a live primary.
     pub served: usize,
-    /// Slots with as many complete copies on live nodes as the cluster is to keep.
+    /// Slots that have the configured number of in-sync replicas on live nodes.
     pub replicated: usize,
-    /// Slots with fewer copies than that and than there would be nodes for, if those that died were back.
+    /// Slots with fewer live replicas than both the configured number and the number of data nodes,
+    /// including dead ones.
     pub degraded: usize,
-    /// Slots of which a copy is on its way to another node.
+    /// Slots that are being synced to another node.
     pub moving: usize,
-    /// How often a slot was lost with all its copies and began anew, empty, since the cluster was founded.
+    /// Number of times since bootstrap that a slot lost all its replicas and was reset to empty.
     pub resets: u64,
 }
 
 impl SlotCounts {
-    /// Those of `map`.
+    /// Counts the slots of `map`.
     #[must_use]
     pub fn of(map: &Map) -> Self {
         let wanted = usize::from(map.settings.replicas);
@@ -65,7 +66,8 @@ impl SlotCounts {
     }
 }
 
-/// Whether every slot has its copies, none is on its way, and who takes no data has none.
+/// Returns whether every slot is fully replicated, no sync is in progress, and only data nodes hold
+/// slots.
 pub(crate) fn is_complete(map: &Map) -> bool {
     let wanted = usize::from(map.settings.replicas).min(map.takers());
     let is_there = |config: &SlotConfig| config.generation > Generation(0);

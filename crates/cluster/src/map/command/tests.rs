@@ -1,4 +1,4 @@
-//! Each row of the table of commands: what it does, and every precondition that stops it.
+//! Tests of each map command: its effect and every precondition that blocks it.
 
 use ringhold_types::id::{Generation, Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::limits::{NODES_DEAD_MAX, NODES_MAX};
@@ -22,13 +22,13 @@ fn name(text: &str) -> NodeName {
     NodeName::new(text).expect("a valid name")
 }
 
-/// A map with its commands' index and term kept.
+/// A map that applies each command at the next index, in a fixed term.
 struct Log {
     map: Map,
 }
 
 impl Log {
-    /// A cluster of `nodes` nodes, the first of which has every slot.
+    /// Creates a cluster of `nodes` nodes in which the first owns every slot.
     fn of(nodes: u128) -> Self {
         let founding = Founding {
             cluster: ClusterId(9),
@@ -71,7 +71,7 @@ impl Log {
         Batch { slots: SlotSet::from_iter([slot]), as_of: self.map.idx }
     }
 
-    /// Fills `who` with `slot` and adds it to the in-sync set.
+    /// Syncs `slot` to `who` and adds that member to the in-sync set.
     fn add(&mut self, slot: Slot, who: Member) {
         let (batch, term) = (self.batch(slot), TERM);
         assert!(self.apply(Command::SetFilling { batch, members: vec![who], term }));
@@ -119,7 +119,8 @@ fn a_member_is_declared_dead_in_the_term_it_was_measured_in() {
     assert!(!log.apply(Command::DeclareDead { member: dead, term: None }), "it was the old one");
 }
 
-/// One that was cut off before the switch goes on serving: its slots must not begin anew beside it.
+/// A member that was partitioned before auto-reset was enabled keeps serving, so its slots must not
+/// be reset elsewhere.
 #[test]
 fn silence_ends_only_who_knows_that_it_needs_a_metadata_lease() {
     let mut log = Log::of(2);

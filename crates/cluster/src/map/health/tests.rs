@@ -1,4 +1,4 @@
-//! What is counted of a cluster when nodes die, leave, or lose slots.
+//! Tests of the health counts when nodes die or leave and when slots are lost.
 
 use ringhold_types::id::{Incarnation, MapIdx, Member, NodeId};
 use ringhold_types::slot::{SLOTS, Slot};
@@ -21,7 +21,7 @@ fn why(map: &Map, slot: Slot) -> String {
     reason(map, slot, &natural(map, slot))
 }
 
-/// The map of two nodes that both have every slot.
+/// Returns a map of two nodes that both hold every slot.
 fn pair() -> Map {
     let (cluster, settings) = (ClusterId(1), Settings::STANDARD);
     let founding = Founding { cluster, hash_seed: 1, settings, slots: SLOTS };
@@ -68,7 +68,7 @@ fn where_a_slot_is_has_a_reason() {
         let is_it = |slot: &Slot| natural(&map, *slot).first() == Some(&member);
         Slot::all().find(is_it).expect("each is the first of some")
     };
-    // The founder is primary of all.
+    // The first node is the primary of every slot.
     assert_eq!(why(&map, first(FOUNDER)), "next on the ring");
     assert_eq!(
         why(&map, first(SECOND)),
