@@ -162,7 +162,7 @@ encoded_struct!(NamespaceRecord { name, ack, default_ttl_ms, quota, is_evicted }
 
 const _: () = assert!(
     ISR_MAX >= REPLICAS_MAX as usize + FILLING_MAX,
-    "copies that come and go fit beside those that are kept"
+    "the in-sync set must have capacity for all replicas and transfer targets"
 );
 
 /// The state of the cluster at one index of the metadata log.
@@ -443,18 +443,18 @@ impl Map {
         self.table.check_invariants();
         for slot in Slot::all() {
             let config = self.slot(slot);
-            assert!(config.ver <= self.idx, "a configuration is not newer than its map");
+            assert!(config.ver <= self.idx, "a slot configuration is newer than its map");
             for (at, member) in config.isr.iter().enumerate() {
-                assert!(!config.isr[..at].contains(member), "no member is in sync twice");
+                assert!(!config.isr[..at].contains(member), "duplicate member in an in-sync set");
                 assert!(
                     config.transfer_id_of(*member).is_none(),
-                    "who is in sync is not being filled"
+                    "an in-sync member is also a transfer target"
                 );
             }
         }
         let mut names: Vec<_> = self.nodes.values().map(|node| &node.name).collect();
         names.sort_unstable();
-        assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "a name is one node's");
+        assert!(names.windows(2).all(|pair| pair[0] != pair[1]), "duplicate node name");
     }
 }
 
@@ -469,7 +469,7 @@ impl<const CAP: usize, T: Decode> Decode for ArrayVec<T, CAP> {
         let mut list = Self::new();
         for _ in 0..reader.count()? {
             list.try_push(T::decode(reader)?)
-                .map_err(|_| Malformed::OutOfRange { what: "length of a list" })?;
+                .map_err(|_| Malformed::OutOfRange { what: "list length" })?;
         }
         Ok(list)
     }
@@ -533,7 +533,7 @@ impl Decode for Map {
         while first < slots {
             let count = usize::try_from(u64::decode(reader)?).unwrap_or(usize::MAX);
             if count == 0 || count > slots - first {
-                return Err(Malformed::OutOfRange { what: "run of slots" });
+                return Err(Malformed::OutOfRange { what: "slot run length" });
             }
             runs.push((count, SlotConfig::decode(reader)?));
             first += count;
@@ -558,7 +558,7 @@ impl Decode for Map {
             map.unleased = Arc::new(decode_table(reader, NODES_MAX)?);
             is_told = !map.unleased.is_empty();
         }
-        if is_told { Ok(map) } else { Err(Malformed::OutOfRange { what: "end of a map" }) }
+        if is_told { Ok(map) } else { Err(Malformed::OutOfRange { what: "trailing map field" }) }
     }
 }
 
@@ -576,7 +576,7 @@ fn decode_table<K: Decode + Ord, V: Decode>(
 ) -> Result<BTreeMap<K, V>, Malformed> {
     let count = reader.count()?;
     if count > len_max {
-        return Err(Malformed::OutOfRange { what: "length of a table" });
+        return Err(Malformed::OutOfRange { what: "table length" });
     }
     (0..count).map(|_| Ok((K::decode(reader)?, V::decode(reader)?))).collect()
 }

@@ -237,7 +237,7 @@ impl Map {
     ///
     /// If `idx` is not greater than the map's index. Each entry is applied once.
     pub fn apply(&mut self, idx: MapIdx, term: u64, commands: &[Command]) {
-        assert!(idx > self.idx, "the log is applied in its order");
+        assert!(idx > self.idx, "log entries must be applied in order");
         self.idx = idx;
         for command in commands {
             self.apply_one(term, command);
@@ -254,7 +254,7 @@ impl Map {
         after != *self
     }
 
-    #[expect(clippy::too_many_lines, reason = "one arm for each command, each a row of the table")]
+    #[expect(clippy::too_many_lines, reason = "one match arm per command, mirroring the command table")]
     fn apply_one(&mut self, term: u64, command: &Command) {
         match command {
             Command::Register { name, after, announced } => self.register(name, *after, announced),

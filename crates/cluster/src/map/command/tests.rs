@@ -43,20 +43,20 @@ impl Log {
         log
     }
 
-    #[expect(clippy::needless_pass_by_value, reason = "commands are made for the call")]
+    #[expect(clippy::needless_pass_by_value, reason = "callers build the command inline")]
     fn apply(&mut self, command: Command) -> bool {
         let mut before = self.map.clone();
         let idx = MapIdx(before.idx.0 + 1);
         self.map.apply(
             idx,
             TERM,
-            &[Command::from_bytes(&command.to_bytes()).expect("its own bytes")],
+            &[Command::from_bytes(&command.to_bytes()).expect("command round-trips")],
         );
         self.map.check_invariants();
         assert_eq!(Map::from_bytes(&self.map.to_bytes()).as_ref(), Ok(&self.map));
         let changed: SlotSet = self.map.changed_since(&before).collect();
         for slot in changed.iter() {
-            assert_eq!(self.map.slot(slot).ver, idx, "a changed slot has the index of its change");
+            assert_eq!(self.map.slot(slot).ver, idx, "a changed slot records the index of the change");
         }
         before.idx = idx;
         before != self.map
@@ -75,8 +75,8 @@ impl Log {
     fn add(&mut self, slot: Slot, who: Member) {
         let (batch, term) = (self.batch(slot), TERM);
         assert!(self.apply(Command::SetFilling { batch, members: vec![who], term }));
-        let by = self.map.slot(slot).primary.expect("it has a primary");
-        let stint = self.map.slot(slot).transfer_id_of(who).expect("it is being filled");
+        let by = self.map.slot(slot).primary.expect("slot has a primary");
+        let stint = self.map.slot(slot).transfer_id_of(who).expect("member is syncing");
         let batch = self.batch(slot);
         assert!(self.apply(Command::AddReplica { batch, by, who, transfer_id: stint }));
     }
@@ -92,8 +92,8 @@ const SLOT: Slot = Slot::MIN;
 fn a_process_registers_once_and_a_newer_one_proves_the_older_dead() {
     let mut log = Log::of(1);
     assert!(log.register("n2", 0, 20));
-    assert!(!log.register("n2", 0, 20), "the same process again changes nothing");
-    assert!(!log.register("n2", 0, 21), "another process that does not know of the first");
+    assert!(!log.register("n2", 0, 20), "a repeated registration has no effect");
+    assert!(!log.register("n2", 0, 21), "the process has not seen the previous incarnation");
     assert_eq!(log.map.named(&name("n2")).map(|(id, _)| id), Some(NodeId(2)));
     assert!(log.register("n2", 1, 22));
     let second = Member { node: NodeId(2), incarnation: Incarnation(2) };
@@ -114,9 +114,9 @@ fn a_member_is_declared_dead_in_the_term_it_was_measured_in() {
     assert!(!log.apply(Command::DeclareDead { member: dead, term: Some(TERM - 1) }));
     assert!(log.apply(Command::DeclareDead { member: dead, term: Some(TERM) }));
     assert!(!log.map.is_alive(dead) && !log.map.is_proven_dead(dead));
-    assert!(!log.apply(Command::DeclareDead { member: dead, term: None }), "it is dead already");
+    assert!(!log.apply(Command::DeclareDead { member: dead, term: None }), "already dead");
     assert!(log.register("n2", 1, 22), "a new process takes the name");
-    assert!(!log.apply(Command::DeclareDead { member: dead, term: None }), "it was the old one");
+    assert!(!log.apply(Command::DeclareDead { member: dead, term: None }), "the command names the old incarnation");
 }
 
 /// A member that was partitioned before auto-reset was enabled keeps serving, so its slots must not
@@ -130,14 +130,14 @@ fn silence_ends_only_who_knows_that_it_needs_a_metadata_lease() {
         settings: Settings { is_auto_reset, ..Settings::STANDARD },
     };
     log.apply(switch(false));
-    assert!(!log.apply(death()), "it was measured before the switch");
+    assert!(!log.apply(death()), "the failure was observed before the setting changed");
     log.apply(switch(true));
     let late = Command::Leased { by: member(2), as_of: log.map.idx };
     assert!(!log.apply(death()));
     log.apply(switch(false));
     log.apply(switch(true));
-    assert!(!log.apply(late), "it may know of the second switch, and not of the third");
-    assert!(log.register("n3", 0, 3) && log.map.is_leased(member(3)), "who comes later knows");
+    assert!(!log.apply(late), "the confirmation predates the latest change of the setting");
+    assert!(log.register("n3", 0, 3) && log.map.is_leased(member(3)), "a later member already has the setting");
     assert!(log.apply(Command::Leased { by: member(2), as_of: log.map.idx }));
     assert!(log.apply(death()));
 }
@@ -154,8 +154,8 @@ fn nodes_are_replaced_under_new_names_without_end() {
         assert!(log.apply(Command::DeclareDead { member: member(node), term: None }));
     }
     let known: Vec<u32> = log.map.nodes().map(|(id, _)| id.0).collect();
-    assert_eq!(known.len(), 2 + NODES_DEAD_MAX, "the founder, the newest dead, and the last");
-    assert_eq!((known[0], known[1], known.last()), (1, 5, Some(&last)), "the fifth has a copy");
+    assert_eq!(known.len(), 2 + NODES_DEAD_MAX, "the first node, the newest dead nodes and the last node remain");
+    assert_eq!((known[0], known[1], known.last()), (1, 5, Some(&last)), "node 5 is kept because it has a replica");
 }
 
 #[test]
@@ -167,17 +167,17 @@ fn a_primary_removes_a_backup_of_the_configuration_it_knows() {
         log.apply(Command::RemoveReplica { batch, by, victim, is_planned: false })
     };
     let now = log.map.idx;
-    assert!(!remove(&mut log, member(2), FOUNDER, now), "only the primary removes");
-    assert!(!remove(&mut log, FOUNDER, FOUNDER, now), "not itself");
-    assert!(!remove(&mut log, FOUNDER, member(3), now), "who is not in sync cannot leave");
+    assert!(!remove(&mut log, member(2), FOUNDER, now), "only the primary may remove a backup");
+    assert!(!remove(&mut log, FOUNDER, FOUNDER, now), "the primary cannot remove itself");
+    assert!(!remove(&mut log, FOUNDER, member(3), now), "the member is not in sync");
     let old = MapIdx(log.map.slot(SLOT).ver.0 - 1);
-    assert!(!remove(&mut log, FOUNDER, member(2), old), "decided before the slot's last change");
+    assert!(!remove(&mut log, FOUNDER, member(2), old), "the command predates the slot's last change");
     assert!(remove(&mut log, FOUNDER, member(2), now));
     assert_eq!(log.map.slot(SLOT).isr[..], [FOUNDER]);
     log.add(SLOT, member(2));
     let now = log.map.idx;
     assert!(log.apply(Command::DeclareDead { member: FOUNDER, term: None }));
-    assert!(!remove(&mut log, FOUNDER, member(2), now), "the dead remove nobody");
+    assert!(!remove(&mut log, FOUNDER, member(2), now), "a dead primary cannot remove a backup");
 }
 
 #[test]
@@ -191,7 +191,7 @@ fn an_in_sync_backup_takes_over_and_nobody_else() {
     let config = log.map.slot(SLOT).clone();
     assert_eq!((config.primary, config.epoch), (Some(member(2)), epoch.next()));
     assert!(config.isr[..] == [member(2)] && !config.is_clean);
-    assert!(!log.apply(Command::TakeOver { batch, by: member(2) }), "repeated, it is skipped");
+    assert!(!log.apply(Command::TakeOver { batch, by: member(2) }), "a repeated command is skipped");
 }
 
 #[test]
@@ -199,9 +199,9 @@ fn who_was_filled_in_this_stint_is_added() {
     let mut log = Log::of(3);
     let (batch, term) = (log.batch(SLOT), TERM);
     let fill = |members| Command::SetFilling { batch: batch.clone(), members, term };
-    assert!(!log.apply(fill(vec![FOUNDER])), "who is in sync is not filled");
-    assert!(!log.apply(fill(vec![member(9)])), "nor who is not there");
-    assert!(!log.apply(fill(vec![member(2), member(2)])), "nor one twice");
+    assert!(!log.apply(fill(vec![FOUNDER])), "an in-sync member cannot be a transfer target");
+    assert!(!log.apply(fill(vec![member(9)])), "an unknown member cannot be a transfer target");
+    assert!(!log.apply(fill(vec![member(2), member(2)])), "duplicate targets are rejected");
     assert!(!log.apply(Command::SetFilling {
         batch: batch.clone(),
         members: vec![member(2)],
@@ -212,19 +212,19 @@ fn who_was_filled_in_this_stint_is_added() {
     assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), Some(stint));
     let batch = log.batch(SLOT);
     assert!(log.apply(Command::SetFilling { batch, members: vec![member(3), member(2)], term }));
-    assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), Some(stint), "it keeps its stint");
+    assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), Some(stint), "the target keeps its transfer id");
     let add = |log: &mut Log, by, who, stint| {
         let batch = log.batch(SLOT);
         log.apply(Command::AddReplica { batch, by, who, transfer_id: stint })
     };
-    assert!(!add(&mut log, member(3), member(2), stint), "only the primary adds");
-    assert!(!add(&mut log, FOUNDER, member(3), stint), "of another stint");
+    assert!(!add(&mut log, member(3), member(2), stint), "only the primary may add a replica");
+    assert!(!add(&mut log, FOUNDER, member(3), stint), "wrong transfer id");
     assert!(add(&mut log, FOUNDER, member(2), stint));
     assert_eq!(log.map.slot(SLOT).isr[..], [FOUNDER, member(2)]);
     assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), None);
-    let stint = log.map.slot(SLOT).transfer_id_of(member(3)).expect("still being filled");
+    let stint = log.map.slot(SLOT).transfer_id_of(member(3)).expect("member is still syncing");
     assert!(log.apply(Command::DeclareDead { member: member(3), term: None }));
-    assert!(!add(&mut log, FOUNDER, member(3), stint), "the dead are not added");
+    assert!(!add(&mut log, FOUNDER, member(3), stint), "a dead member cannot be added");
 }
 
 #[test]
@@ -250,10 +250,10 @@ fn a_slot_is_reset_only_when_every_copy_is_dead() {
         log.apply(Command::Reset { batch, to, term })
     };
     assert!(log.apply(Command::DeclareDead { member: FOUNDER, term: None }));
-    assert!(!reset(&mut log, member(3), TERM), "one copy is alive");
-    assert!(log.register("n2", 1, 22), "its memory is gone");
-    assert!(!reset(&mut log, member(3), TERM + 1), "measured in another term");
-    assert!(!reset(&mut log, FOUNDER, TERM), "to a dead one");
+    assert!(!reset(&mut log, member(3), TERM), "one replica is alive");
+    assert!(log.register("n2", 1, 22), "the restart proves that the replica is lost");
+    assert!(!reset(&mut log, member(3), TERM + 1), "observed in another term");
+    assert!(!reset(&mut log, FOUNDER, TERM), "the new primary is dead");
     assert!(reset(&mut log, member(3), TERM));
     let config = log.map.slot(SLOT);
     assert_eq!((config.generation, config.primary), (Generation(2), Some(member(3))));
@@ -275,7 +275,7 @@ fn a_member_resigns_its_copy_and_a_live_one_follows() {
     let config = log.map.slot(SLOT);
     assert!(config.isr.is_empty() && config.primary == Some(member(2)) && config.epoch == epoch);
     let batch = log.batch(SLOT);
-    assert!(log.apply(Command::Reset { batch, to: member(3), term: TERM }), "nobody holds it");
+    assert!(log.apply(Command::Reset { batch, to: member(3), term: TERM }), "the slot has no replicas");
 }
 
 #[test]
@@ -320,9 +320,9 @@ fn databases_follow_the_clusters_ack_until_they_are_told() {
     assert_eq!(strict.map(|(id, _)| id.0).collect::<Vec<_>>(), [3]);
     assert_eq!(log.map.acks().count(), 16);
     assert!(log.apply(Command::SetAck { ack: AckMode::Strict }));
-    assert_eq!(log.map.to_bytes().len(), before.len(), "as a map of before");
+    assert_eq!(log.map.to_bytes().len(), before.len(), "the default mode is not encoded");
     let explicit = [before, AckMode::Strict.to_bytes()].concat();
-    assert!(Map::from_bytes(&explicit).is_err(), "one map has one encoding");
+    assert!(Map::from_bytes(&explicit).is_err(), "non-canonical encodings are rejected");
     assert!(log.apply(Command::SetMemory { memory: 7 }));
     assert_eq!(Map::from_bytes(&log.map.to_bytes()).map(|map| map.memory), Ok(7));
 }
@@ -340,7 +340,7 @@ fn a_namespace_number_is_never_used_again() {
         },
     };
     assert!(log.apply(put("a")) && !log.apply(put("")));
-    let first = log.map.namespaces().map(|(id, _)| id).next().expect("one was made");
+    let first = log.map.namespaces().map(|(id, _)| id).next().expect("one namespace exists");
     assert!(log.apply(Command::DropNamespace { namespace: first }));
     assert!(!log.apply(Command::DropNamespace { namespace: first }));
     assert!(log.apply(put("a")));
@@ -368,7 +368,7 @@ fn any_bytes_are_a_command_or_an_error() {
     for round in 0..10_000 {
         let mut bytes = if round % 50 == 0 { log.map.to_bytes() } else { command.clone() };
         for _ in 0..=prng.below(3) {
-            let at = usize::try_from(prng.below(bytes.len() as u64)).expect("an index");
+            let at = usize::try_from(prng.below(bytes.len() as u64)).expect("index fits in usize");
             bytes[at] = prng.next_u64().to_le_bytes()[0];
         }
         if let Ok(command) = Command::from_bytes(&bytes) {

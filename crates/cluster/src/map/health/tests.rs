@@ -25,17 +25,17 @@ fn why(map: &Map, slot: Slot) -> String {
 fn pair() -> Map {
     let (cluster, settings) = (ClusterId(1), Settings::STANDARD);
     let founding = Founding { cluster, hash_seed: 1, settings, slots: SLOTS };
-    let name = |text| NodeName::new(text).expect("a name");
+    let name = |text| NodeName::new(text).expect("valid name");
     let mut map = Map::founded(founding, name("a"), Announcement::of(1, 1, "a:1"));
-    assert_eq!(SlotCounts::of(&map).degraded, 0, "a node alone has all copies that there can be");
+    assert_eq!(SlotCounts::of(&map).degraded, 0, "a single node is not degraded");
     let announced = Box::new(Announcement::of(2, 2, "b:1"));
     apply(&mut map, Command::Register { name: name("b"), after: Incarnation(0), announced });
-    assert_eq!(SlotCounts::of(&map).degraded, ALL, "the second has nothing yet");
+    assert_eq!(SlotCounts::of(&map).degraded, ALL, "the second node has no replicas yet");
     let all = |as_of| Batch { slots: SlotSet::all(), as_of };
     let (batch, members) = (all(map.idx), vec![SECOND]);
     apply(&mut map, Command::SetFilling { batch, members, term: 1 });
     assert_eq!(SlotCounts::of(&map).moving, ALL);
-    assert_eq!(why(&map, Slot::MIN), "a copy is on its way to b");
+    assert_eq!(why(&map, Slot::MIN), "a replica is being synced to b");
     let (batch, stint) = (all(map.idx), map.idx);
     apply(&mut map, Command::AddReplica { batch, by: FOUNDER, who: SECOND, transfer_id: stint });
     assert_eq!(
@@ -66,18 +66,18 @@ fn where_a_slot_is_has_a_reason() {
     let mut map = pair();
     let first = |member| {
         let is_it = |slot: &Slot| natural(&map, *slot).first() == Some(&member);
-        Slot::all().find(is_it).expect("each is the first of some")
+        Slot::all().find(is_it).expect("each node is first on the ring for some slot")
     };
     // The first node is the primary of every slot.
     assert_eq!(why(&map, first(FOUNDER)), "next on the ring");
     assert_eq!(
         why(&map, first(SECOND)),
-        "next on the ring, b first; equal shares, and primaries that stay, come before that"
+        "next on the ring, b first; overridden to equalize shares or avoid moving primaries"
     );
 
     let settings = Settings { replicas: 1, ..map.settings };
     apply(&mut map, Command::SetCluster { settings });
-    let of_second = Slot::all().find(|slot| natural(&map, *slot) == [SECOND]).expect("its share");
+    let of_second = Slot::all().find(|slot| natural(&map, *slot) == [SECOND]).expect("the second node has a share of the ring");
     let batch = Batch { slots: SlotSet::all(), as_of: map.idx };
     apply(
         &mut map,
@@ -85,7 +85,7 @@ fn where_a_slot_is_has_a_reason() {
     );
     assert_eq!(
         why(&map, of_second),
-        "next on the ring: b; equal shares, and copies that stay, come before that"
+        "next on the ring: b; overridden to equalize shares or avoid moving replicas"
     );
 }
 
@@ -101,8 +101,8 @@ fn slots_that_began_anew_are_counted() {
     );
     let batch = one(&map);
     apply(&mut map, Command::Resign { batch, by: FOUNDER });
-    assert_eq!(SlotCounts::of(&map).resets, 0, "it is lost, and nobody has it yet");
-    assert_eq!(why(&map, Slot::MIN), "no node that has a copy is alive");
+    assert_eq!(SlotCounts::of(&map).resets, 0, "the slot is lost but not reset yet");
+    assert_eq!(why(&map, Slot::MIN), "no node with a replica is alive");
     let batch = one(&map);
     apply(&mut map, Command::Reset { batch, to: FOUNDER, term: 1 });
     assert_eq!(SlotCounts::of(&map).resets, 1);
