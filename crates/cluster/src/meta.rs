@@ -1,9 +1,6 @@
-//! The metadata log: commands in one order on every voter, and the map that they lead to.
+//! The metadata log: a Raft log of commands, and the map that results from applying them.
 //!
-//! [`MetaLog`] is the crate `raft` (the Raft of `TiKV`: elections with pre-vote and check-quorum, leader transfer, read-index,
-//! learners, joint membership changes) behind a narrow interface without I/O. It is stepped by calls that each take one
-//! input (a message, a tick of 10 ms, commands) and append everything they want done to a [`MetaOut`] of the caller's:
-//! messages to send, records for the disk, entries that are committed and applied.
+//! [`MetaLog`] wraps the `raft` crate (from `TiKV`, with pre-vote, check-quorum, leader transfer, read-index, learners and joint consensus) in a narrow interface without I/O. Each call takes one input (a message, a 10 ms tick, or commands) and appends its results to the caller's [`MetaOut`]: messages to send, records to persist, and entries that were committed and applied.
 //!
 //! ```text
 //! Idle ── step, tick, propose, … ──▶ out ──▶ Idle            nothing to be kept
@@ -11,17 +8,20 @@
 //!                                     └────▶ Persisting ── persisted() ──▶ out ──▶ Idle or Persisting
 //! ```
 //!
-//! While records are being written ([`MetaOut::persist`]), nothing is stepped: the caller keeps what arrives, bounded, or
-//! drops it, which the protocol allows. What depends on the records (votes, acknowledgements, what they commit) leaves
-//! with [`MetaLog::persisted`]; a leader's entries leave before, as its own disk is just one of a majority.
+//! The log must not be stepped while records are being written ([`MetaOut::persist`]). The caller
+//! either queues incoming messages, up to a limit, or drops them, which Raft tolerates. Output that
+//! depends on the records (votes, acknowledgments and the resulting commits) is released by
+//! [`MetaLog::persisted`]. A leader sends its entries earlier, because its own disk is only one
+//! member of the quorum.
 //!
-//! Invariants: the map's index is the last applied one; every entry of the log, those without commands too, moves it by
-//! one. Bytes of peers are decoded here (`message`) and checked against the node's state (`check`) before the crate sees
-//! them. Equal seeds and inputs give equal outputs: the crate's own random election time-out is replaced after every call.
+//! Invariants: the map's index is the last applied index, and every entry advances it by one, even
+//! an entry without commands. Peer input is decoded (`message`) and validated against the node's
+//! state (`check`) before `raft` sees it. The same seed and inputs give the same outputs, because
+//! the random election timeout that `raft` picks is replaced after every call.
 //!
-//! Left out: merging commands into entries and sending followers' commands to the leader (the caller's), files
-//! ([`disk`] has their bytes). Sources: Ongaro, "Consensus: Bridging Theory and Practice", 2014, sections 3, 4, 6.4, 9.6;
-//! docs/design/replication.md, section 15.
+//! The caller batches commands into entries, forwards followers' commands to the leader, and
+//! performs file I/O ([`disk`] defines the format). Sources: Ongaro, "Consensus: Bridging Theory
+//! and Practice", 2014, sections 3, 4, 6.4, 9.6; docs/design/replication.md, section 15.
 
 pub mod check;
 pub mod disk;
@@ -60,58 +60,61 @@ use self::store::Store;
 use crate::codec::Encode;
 use crate::map::Map;
 
-/// A follower that hears nothing for this many ticks, drawn anew in each term, stands for election.
+/// Range of the election timeout, in ticks. A follower picks a new value in each term.
 pub const ELECTION_TICKS: std::ops::Range<usize> = 25..50;
-/// A leader's heartbeats, in ticks.
+/// Interval between a leader's heartbeats, in ticks.
 pub const HEARTBEAT_TICKS: usize = 5;
-/// A tick, in milliseconds.
+/// Duration of a tick, in milliseconds.
 pub const TICK_MS: u64 = 10;
-/// The longest entry, in bytes of its commands. More are refused; the caller splits them.
+/// Maximum size of the commands in one entry, in bytes. Larger proposals are rejected, and the
+/// caller must split them.
 pub const ENTRY_LEN_MAX: usize = 1 << 20;
-/// Where a message with entries is cut, in bytes; one entry always goes.
+/// Size limit of an append message, in bytes. A message always carries at least one entry.
 pub const APPEND_LEN_MAX: usize = 1 << 20;
-/// The bytes that a leader proposes beyond what is committed; above it proposals are refused as [`error::ProposeError::Busy`].
+/// Maximum size of a leader's uncommitted entries, in bytes. Further proposals fail with
+/// [`error::ProposeError::Busy`].
 pub const UNCOMMITTED_LEN_MAX: usize = 16 << 20;
-/// Messages with entries to one follower that are not acknowledged; above it the leader waits.
+/// Maximum number of unacknowledged append messages per follower.
 pub const INFLIGHT_MAX: usize = 256;
-/// The longest map in a snapshot, in bytes.
+/// Maximum size of the map in a snapshot, in bytes.
 pub const SNAPSHOT_LEN_MAX: usize = 16 << 20;
-/// The most ids in [`MetaLog::admit`].
+/// Maximum number of ids accepted by [`MetaLog::admit`].
 pub const ADMITTED_MAX: usize = NODES_MAX;
-/// A snapshot that is not acknowledged for this many ticks counts as lost, and is sent again.
+/// Number of ticks after which an unacknowledged snapshot is considered lost and is resent.
 pub const SNAPSHOT_TICKS_MAX: u32 = 500;
-/// The term of the map that a log begins with.
+/// The term of a log's initial map.
 const GENESIS_TERM: u64 = 1;
 
-/// Where a node keeps its log.
+/// Where a node stores its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// In memory: there are no records, and whoever restarts is another voter.
+    /// In memory only. Nothing is persisted, and a restarted node is a different voter.
     Memory,
-    /// On a disk: see [`disk`].
+    /// On disk, in the format of [`disk`].
     Disk,
 }
 
-/// One voter's or learner's part of the metadata log.
+/// One voter's or learner's replica of the metadata log.
 pub struct MetaLog {
     raft_id: RaftId,
     seed: u64,
     durability: Durability,
     raw: RawNode<Store>,
     history: History,
-    /// Ids that messages are taken from though this node's own log does not name them.
+    /// Ids whose messages are accepted even though the local log does not list them.
     admitted: Vec<RaftId>,
-    /// For how many ticks each follower has been owing the answer to a snapshot.
+    /// Number of ticks for which each follower's snapshot has been unacknowledged.
     snapshot_ticks: BTreeMap<u64, u32>,
-    /// What waits for the disk.
+    /// Work that is waiting for a disk write.
     pending: Option<Pending>,
-    /// The map of the last message, if it had one: what the crate makes of it follows at once.
+    /// The map decoded from the last snapshot message, kept until `raft` has processed that
+    /// message.
     received: Option<Arc<Map>>,
-    /// Whether the file is to be written anew.
+    /// Whether the next write must replace the whole file.
     is_rewrite_due: bool,
-    /// Bytes appended to the file since it was written anew, about.
+    /// Approximate number of bytes appended since the file was last rewritten.
     appended_len: usize,
-    /// The (term, vote, commit) that the disk has.
+    /// The (term, vote, commit) last written to disk.
     persisted_hard: (u64, u64, u64),
 }
 
@@ -129,22 +132,24 @@ impl fmt::Debug for MetaLog {
 }
 
 impl MetaLog {
-    /// The first voter of a log that begins with `map`. It leads at once: the first [`MetaLog::ready`] commits the entry
-    /// that makes it so (after the disk, if there is one).
+    /// Bootstraps a log that starts with `map` and has this node as its only voter. The node leads
+    /// immediately: the first [`MetaLog::ready`] commits its leadership entry, after the disk write
+    /// if there is one.
     ///
     /// # Panics
     ///
-    /// When `raft_id` is 0, or the map's index is.
+    /// If `raft_id` or the map's index is 0.
     #[must_use]
     pub fn found(raft_id: RaftId, seed: u64, durability: Durability, map: Map) -> Self {
         Self::succeed((raft_id, GENESIS_TERM), seed, durability, map)
     }
 
-    /// As [`MetaLog::found`], after another log of the same cluster, all of whose terms are below `term`.
+    /// Like [`MetaLog::found`], but replaces an earlier log of the same cluster whose terms are all
+    /// below `term`.
     ///
     /// # Panics
     ///
-    /// When the id is 0, or the map's index is.
+    /// If `raft_id` or the map's index is 0.
     #[must_use]
     pub fn succeed(
         (raft_id, term): (RaftId, u64),
@@ -166,19 +171,19 @@ impl MetaLog {
         log
     }
 
-    /// A node without a log. It waits for the leader of one that adds it as a learner; whose messages it takes is told by
-    /// [`MetaLog::admit`].
+    /// Creates an empty log that waits for a leader to add it as a learner. Use [`MetaLog::admit`]
+    /// to specify whose messages it accepts.
     ///
     /// # Panics
     ///
-    /// When `raft_id` is 0.
+    /// If `raft_id` is 0.
     #[must_use]
     pub fn join(raft_id: RaftId, seed: u64, durability: Durability) -> Self {
         Self::new(raft_id, seed, durability, Store::empty())
     }
 
-    /// A node that comes back with what its disk had. The first [`MetaLog::ready`] applies what was known to be
-    /// committed; a single voter leads after [`MetaLog::campaign`].
+    /// Restores a log from disk. The first [`MetaLog::ready`] applies the entries known to be
+    /// committed. A sole voter becomes leader after [`MetaLog::campaign`].
     #[must_use]
     pub fn recover(seed: u64, recovered: &Recovered) -> Self {
         let saved = &recovered.saved;
@@ -191,8 +196,9 @@ impl MetaLog {
         Self::new(recovered.header.raft_id, seed, Durability::Disk, store)
     }
 
-    /// What a recovered log comes to by itself: it has applied all that it knows to be committed, and leads if it is the only voter. It is to be
-    /// looked at and dropped: nothing of it was written.
+    /// Replays a recovered log in isolation: applies all entries known to be committed, and elects
+    /// this node if it is the only voter. Nothing is persisted, so the result must only be
+    /// inspected and then dropped.
     #[must_use]
     pub fn rehearse(recovered: &Recovered) -> Self {
         let (mut log, mut out) = (Self::recover(0, recovered), MetaOut::default());
@@ -233,7 +239,7 @@ impl MetaLog {
             snapshot_ticks: BTreeMap::new(),
             pending: None,
             received: None,
-            // Whatever the file is, it is not this process's yet.
+            // Any existing file belongs to an earlier process and must be replaced.
             is_rewrite_due: true,
             appended_len: 0,
             persisted_hard: (0, 0, 0),
@@ -242,85 +248,88 @@ impl MetaLog {
         log
     }
 
-    /// This node's id.
+    /// Returns this node's Raft id.
     #[must_use]
     pub fn raft_id(&self) -> RaftId {
         self.raft_id
     }
 
-    /// The map as of the last applied entry.
+    /// Returns the map as of the last applied entry.
     #[must_use]
     pub fn map(&self) -> &Arc<Map> {
         &self.store().map
     }
 
-    /// Who votes and learns as of the last applied entry.
+    /// Returns the voters and learners as of the last applied entry.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.store().membership
     }
 
-    /// The present term.
+    /// Returns the current term.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.raw.raft.term
     }
 
-    /// Who leads, as far as is known.
+    /// Returns the leader, if one is known.
     #[must_use]
     pub fn leader(&self) -> Option<RaftId> {
         Some(RaftId(self.raw.raft.leader_id)).filter(|id| id.0 != 0)
     }
 
-    /// Whether this node leads. It may have been replaced without knowing; what it proposes is then not committed.
+    /// Returns whether this node considers itself the leader. If it has been deposed without
+    /// noticing, its proposals will not commit.
     #[must_use]
     pub fn is_leader(&self) -> bool {
         self.raw.raft.state == StateRole::Leader
     }
 
-    /// Whether this node leads and has committed an entry of its own term, so that it knows everything that is committed
-    /// and confirms reads.
+    /// Returns whether this node is the leader and has committed an entry in its own term. Only
+    /// then does it know all committed entries and confirm reads.
     #[must_use]
     pub fn is_established(&self) -> bool {
         self.is_leader() && self.raw.raft.commit_to_current_term()
     }
 
-    /// The index of the last entry, committed or not.
+    /// Returns the index of the last entry, committed or not.
     #[must_use]
     pub fn last_idx(&self) -> u64 {
         self.raw.raft.raft_log.last_index()
     }
 
-    /// The index up to which this node knows the log to be committed.
+    /// Returns the highest index that this node knows to be committed.
     #[must_use]
     pub fn commit_idx(&self) -> u64 {
         self.raw.raft.raft_log.committed
     }
 
-    /// The term of the entry at `idx`; `None`: it is not in the log, or no longer.
+    /// Returns the term of the entry at `idx`, or `None` if the entry does not exist or was
+    /// compacted.
     #[must_use]
     pub fn term_at(&self, idx: u64) -> Option<u64> {
         self.store().term(idx).ok()
     }
 
-    /// What `id` is known to have of the log, by its index. `None`: this node does not lead, or `id` is no member.
+    /// Returns the highest index known to be replicated on `id`, or `None` if this node is not the
+    /// leader or `id` is not a member.
     #[must_use]
     pub fn matched(&self, id: RaftId) -> Option<u64> {
         let progress = self.raw.raft.prs().get(id.0).filter(|_| self.is_leader())?;
         Some(progress.matched)
     }
 
-    /// What an observer that has the map at `idx` lacks.
+    /// Returns the updates needed by an observer whose map is at `idx`.
     #[must_use]
     pub fn since(&self, idx: MapIdx) -> Since {
         self.history.since(idx, self.map())
     }
 
-    /// Everything that a disk is to have, for a file that is written anew.
+    /// Returns the complete durable state, for rewriting the log file.
     ///
     /// # Panics
     ///
-    /// While records are being written.
+    /// If records are being written.
     #[must_use]
     pub fn saved(&self) -> Saved {
         self.assert_idle();
@@ -332,7 +341,7 @@ impl MetaLog {
         }
     }
 
-    /// Whether records are being written, and nothing may be stepped.
+    /// Returns whether records are being written, during which the log must not be stepped.
     #[must_use]
     pub fn is_persisting(&self) -> bool {
         self.pending.is_some()
@@ -342,21 +351,22 @@ impl MetaLog {
         self.raw.store()
     }
 
-    /// Names nodes whose messages are taken though this log does not name them (yet): the leader that this node was
-    /// told of, voters in a newer map. It replaces the names given before; beyond [`ADMITTED_MAX`] they are ignored.
+    /// Accepts messages from `ids` even though the local log does not list them yet, such as a
+    /// reported leader or the voters of a newer map. Replaces the previous list. Ids beyond
+    /// [`ADMITTED_MAX`] are ignored.
     pub fn admit(&mut self, ids: &[RaftId]) {
         self.admitted = ids.iter().copied().take(ADMITTED_MAX).collect();
     }
 
-    /// Takes a message of the peer `from`, as its connection is bound to.
+    /// Handles a message that arrived on the connection of peer `from`.
     ///
     /// # Errors
     ///
-    /// [`Violation`]: the rule that it breaks. The node is as it was before.
+    /// [`Violation`] if the message breaks a protocol rule. The node's state is unchanged.
     ///
     /// # Panics
     ///
-    /// While records are being written.
+    /// If records are being written.
     pub fn step(
         &mut self,
         from: RaftId,
@@ -369,17 +379,17 @@ impl MetaLog {
             Verdict::Step => None,
             Verdict::StepMap(map) => Some(map),
         };
-        // What the crate refuses (answers of former members) changes nothing.
+        // Messages that `raft` rejects, such as replies from former members, have no effect.
         drop(self.raw.step(message.into_raft()));
         self.ready(out);
         Ok(())
     }
 
-    /// Lets [`TICK_MS`] pass.
+    /// Advances time by [`TICK_MS`].
     ///
     /// # Panics
     ///
-    /// While records are being written.
+    /// If records are being written.
     pub fn tick(&mut self, out: &mut MetaOut) {
         self.assert_idle();
         self.raw.tick();
@@ -387,11 +397,11 @@ impl MetaLog {
         self.ready(out);
     }
 
-    /// Says that the connection to `to` broke, and that what was sent last may be lost.
+    /// Reports that the connection to `to` broke, so that recent messages may have been lost.
     ///
     /// # Panics
     ///
-    /// While records are being written.
+    /// If records are being written.
     pub fn unreachable(&mut self, to: RaftId, out: &mut MetaOut) {
         self.assert_idle();
         self.raw.report_unreachable(to.0);
@@ -403,7 +413,8 @@ impl MetaLog {
         assert!(self.pending.is_none(), "nothing is stepped while records are being written");
     }
 
-    /// Followers that owe the answer to a snapshot for too long are sent another one.
+    /// Marks snapshots that have been unacknowledged for too long as failed, so that they are
+    /// resent.
     fn give_up_snapshots(&mut self) {
         let is_owing = |state| state == raft::ProgressState::Snapshot;
         let progress = self.raw.raft.prs().iter();
@@ -422,7 +433,7 @@ impl MetaLog {
         }
     }
 
-    /// Replaces the election time-out that the crate drew by one that is a function of seed, id and term.
+    /// Replaces the random election timeout of `raft` with one derived from the seed, id and term.
     fn draw_timeout(&mut self) {
         let mut prng = Prng::new(self.seed);
         let seed = prng.next_u64() ^ self.raft_id.0.rotate_left(17) ^ self.term().rotate_left(41);
@@ -431,11 +442,11 @@ impl MetaLog {
         self.raw.raft.set_randomized_election_timeout(ELECTION_TICKS.start + drawn);
     }
 
-    /// Checks what must always hold.
+    /// Checks the log's invariants.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// If an invariant is violated.
     pub fn check_invariants(&self) {
         self.store().check_invariants();
         self.history.check_invariants(self.map());

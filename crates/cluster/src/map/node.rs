@@ -1,4 +1,4 @@
-//! What the map says of a node.
+//! Node records in the cluster map.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,15 +10,15 @@ use ringhold_types::node::Weight;
 
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum, encoded_struct};
 
-/// The most addresses that a node announces for one protocol.
+/// Maximum number of addresses that a node announces per protocol.
 pub const ADDRESSES_MAX: usize = 4;
-/// The longest address, in bytes.
+/// Maximum length of an address, in bytes.
 pub const ADDRESS_LEN_MAX: usize = 256;
 /// The name of a node: 1 to [`NODE_NAME_LEN_MAX`] letters, digits, `.`, `_`, `:` and `-`.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeName(Arc<str>);
 
-/// Text that is no name of a node.
+/// Error for a string that is not a valid node name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidName;
 
@@ -34,18 +34,18 @@ impl fmt::Display for InvalidName {
 impl std::error::Error for InvalidName {}
 
 impl NodeName {
-    /// The name that `text` is.
+    /// Validates `text` as a node name.
     ///
     /// # Errors
     ///
-    /// [`InvalidName`]: empty, too long, or of other characters.
+    /// [`InvalidName`] if it is empty, too long, or contains other characters.
     pub fn new(text: &str) -> Result<Self, InvalidName> {
         let is_valid = (1..=NODE_NAME_LEN_MAX).contains(&text.len())
             && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._:-".contains(&byte));
         if is_valid { Ok(Self(text.into())) } else { Err(InvalidName) }
     }
 
-    /// Its text.
+    /// Returns the name as a string slice.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -77,7 +77,7 @@ impl Decode for NodeName {
     }
 }
 
-/// The addresses under which others reach one listener of a node, most wanted first.
+/// The advertised addresses of one listener, in order of preference.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses(pub ArrayVec<Arc<str>, ADDRESSES_MAX>);
 
@@ -101,32 +101,34 @@ impl Decode for Addresses {
     }
 }
 
-/// What a process says of itself when it registers; none of it changes while it lives, but the weight and the zone.
+/// The attributes that a process announces when it registers. Only the weight and the zone can
+/// change while it runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Announcement {
-    /// Drawn by the process at its start: what tells it from another process under the same name.
+    /// Random value chosen at startup that distinguishes this process from others with the same
+    /// name.
     pub nonce: u128,
-    /// Where other nodes reach it.
+    /// Addresses for node-to-node traffic.
     pub peer: Addresses,
-    /// Where clients reach it over HTTP.
+    /// Addresses for HTTP clients.
     pub http: Addresses,
-    /// Where clients reach it over RESP, standalone view.
+    /// Addresses for RESP clients that see a standalone server.
     pub resp: Addresses,
-    /// Where clients reach it over RESP, cluster view.
+    /// Addresses for RESP clients that see a cluster.
     pub resp_cluster: Addresses,
-    /// Its share of the slots beside others'.
+    /// The node's share of the slots relative to other nodes.
     pub weight: Weight,
-    /// What it shares its fate with; empty: nothing known.
+    /// The node's failure domain. Empty if unknown.
     pub zone: Arc<str>,
-    /// The memory it may take for entries, in bytes.
+    /// Memory limit for entries, in bytes.
     pub memory: u64,
-    /// The oldest and the newest version of the peer protocol that it speaks.
+    /// Supported versions of the peer protocol.
     pub versions: Versions,
-    /// Whether it votes and holds no data.
+    /// Whether the node is a witness, which votes but holds no data.
     pub is_witness: bool,
-    /// Whether it waits to be added before it holds data.
+    /// Whether the node holds no data until it is explicitly added.
     pub is_standby: bool,
-    /// Its identity as a voter, never used again; 0: it may not become one.
+    /// The node's Raft id, which is never reused. 0 if the node may not become a voter.
     pub raft_id: u64,
 }
 
@@ -145,20 +147,18 @@ encoded_struct!(Announcement {
     raft_id,
 });
 
-/// A range of versions of the peer protocol.
+/// An inclusive range of peer protocol versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
-    /// The oldest.
     pub min: u16,
-    /// The newest.
     pub max: u16,
 }
 
 encoded_struct!(Versions { min, max });
 
 impl Announcement {
-    /// Of a process that drew `nonce`, may become the voter `raft_id`, is reached by its peers at `peer`, and says nothing
-    /// else: weight one, no zone, no listeners for clients, no memory.
+    /// Creates a minimal announcement with the given nonce, Raft id and peer address: weight 1, no
+    /// zone, no client listeners and no memory limit.
     #[must_use]
     pub fn of(nonce: u128, raft_id: u64, peer: &str) -> Self {
         Self {
@@ -177,7 +177,8 @@ impl Announcement {
         }
     }
 
-    /// Whether its numbers and texts are within their limits; the leader proposes no other.
+    /// Returns whether all fields are within their limits. The leader proposes only valid
+    /// announcements.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         self.zone.len() <= ZONE_LEN_MAX
@@ -186,60 +187,59 @@ impl Announcement {
     }
 }
 
-/// What a node is meant to do while it lives.
+/// The administrative state of a live node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
-    /// It waits to be added, and holds no data.
+    /// Waiting to be added. The node holds no data.
     Standby,
-    /// It takes its share.
+    /// Holding its share of the slots.
     Active,
-    /// Its data is leaving it.
+    /// Migrating its data to other nodes.
     Draining,
-    /// The same, and once it holds nothing its process ends.
+    /// Draining, after which the process exits.
     Leaving,
 }
 
 encoded_enum!(NodeState, "state of a node" { 0 => Standby, 1 => Active, 2 => Draining, 3 => Leaving });
 
 impl NodeState {
-    /// Whether its data is to leave it.
+    /// Returns whether the node's data must migrate to other nodes.
     #[must_use]
     pub fn gives_up(self) -> bool {
         matches!(self, Self::Draining | Self::Leaving)
     }
 }
 
-/// A node in the map.
+/// A node's entry in the map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
-    /// Its name; one record has it.
+    /// Unique name.
     pub name: NodeName,
-    /// The last process that registered under it.
+    /// The latest process that registered under this name.
     pub incarnation: Incarnation,
-    /// Whether that one is not declared dead; once false, false for this incarnation.
+    /// False once this incarnation has been declared dead, which is permanent.
     pub is_alive: bool,
-    /// What it is meant to do.
     pub state: NodeState,
-    /// What that process announced.
+    /// The attributes that this incarnation announced.
     pub announced: Announcement,
 }
 
 encoded_struct!(NodeRecord { name, incarnation, is_alive, state, announced });
 
 impl NodeRecord {
-    /// Whether placement may give it slots.
+    /// Returns whether the node is a live data node, to which placement may assign slots.
     #[must_use]
     pub fn takes_data(&self) -> bool {
         self.is_alive && self.is_for_data()
     }
 
-    /// Whether it is meant to have slots, dead or alive.
+    /// Returns whether the node is configured to hold slots, regardless of whether it is alive.
     #[must_use]
     pub fn is_for_data(&self) -> bool {
         self.state == NodeState::Active && !self.announced.is_witness
     }
 
-    /// Its present incarnation, as the member `node` is.
+    /// Returns the current incarnation as a member with id `node`.
     #[must_use]
     pub fn member(&self, node: NodeId) -> Member {
         Member { node, incarnation: self.incarnation }

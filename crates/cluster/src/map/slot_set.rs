@@ -1,7 +1,8 @@
-//! A set of slots, as a command of the metadata names it.
+//! A set of slots, as used in metadata commands.
 //!
-//! In memory it is a bitmap of 2 KiB; on the wire the ranges of its slots, or the bitmap where that is shorter: the
-//! death of one of three nodes touches ten thousand slots and costs a few kilobytes.
+//! In memory the set is a 2 KiB bitmap. On the wire it is a list of ranges, or the bitmap if that
+//! is shorter. The failure of one node in three affects ten thousand slots and takes only a few
+//! kilobytes to encode.
 
 use std::fmt;
 
@@ -9,11 +10,11 @@ use ringhold_types::slot::{SLOTS, Slot};
 
 use crate::codec::{Decode, Encode, Malformed, Reader};
 
-/// The words of the bitmap.
+/// Number of 64-bit words in the bitmap.
 const WORDS: usize = SLOTS as usize / 64;
-/// The bytes of the bitmap on the wire.
+/// Size of the encoded bitmap, in bytes.
 const BITMAP_LEN: usize = WORDS * 8;
-/// With more ranges than this the bitmap is shorter.
+/// Number of ranges above which the bitmap is the shorter encoding.
 const RANGES_MAX: usize = BITMAP_LEN / 4;
 
 /// A set of slots.
@@ -35,7 +36,7 @@ impl fmt::Debug for SlotSet {
 }
 
 impl SlotSet {
-    /// Every slot.
+    /// Returns the set of all slots.
     #[must_use]
     pub fn all() -> Self {
         Self { words: Box::new([u64::MAX; WORDS]) }
@@ -46,39 +47,39 @@ impl SlotSet {
         self.words[slot.index() / 64] |= 1 << (slot.index() % 64);
     }
 
-    /// Takes a slot out.
+    /// Removes a slot.
     pub fn remove(&mut self, slot: Slot) {
         self.words[slot.index() / 64] &= !(1 << (slot.index() % 64));
     }
 
-    /// Whether the slot is in it.
+    /// Returns whether the set contains `slot`.
     #[must_use]
     pub fn contains(&self, slot: Slot) -> bool {
         self.words[slot.index() / 64] >> (slot.index() % 64) & 1 == 1
     }
 
-    /// Whether it has no slot.
+    /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.words.iter().all(|&word| word == 0)
     }
 
-    /// The number of its slots.
+    /// Returns the number of slots in the set.
     #[must_use]
     pub fn len(&self) -> usize {
         self.words.iter().map(|word| word.count_ones() as usize).sum()
     }
 
-    /// Adds the slots of another.
+    /// Adds all slots of `other`.
     pub fn extend(&mut self, other: &Self) {
         for (word, more) in self.words.iter_mut().zip(other.words.iter()) {
             *word |= more;
         }
     }
 
-    /// Its slots in ascending order.
+    /// Iterates over the slots in ascending order.
     pub fn iter(&self) -> impl Iterator<Item = Slot> + '_ {
-        // Most sets have few slots, near to each other.
+        // Skip empty words: most sets have only a few slots, close together.
         let words = self.words.iter().zip(0u16..).filter(|(word, _)| **word != 0);
         words.flat_map(|(&word, idx)| {
             let mut rest = word;
@@ -90,7 +91,7 @@ impl SlotSet {
         })
     }
 
-    /// Its slots as ranges (first, last), in ascending order.
+    /// Returns the slots as inclusive (first, last) ranges, in ascending order.
     #[must_use]
     pub fn ranges(&self) -> Vec<(u16, u16)> {
         let mut ranges: Vec<(u16, u16)> = Vec::new();
@@ -146,7 +147,8 @@ impl Decode for SlotSet {
                 return Err(Malformed::OutOfRange { what: "range of slots" });
             }
             (first..=last).filter_map(Slot::new).for_each(|slot| set.insert(slot));
-            // Ranges that touch are one range: every set has one encoding, and the count is bounded.
+            // Adjacent ranges must be merged. This keeps the encoding unique and bounds the number
+            // of ranges.
             next = last.saturating_add(2);
         }
         Ok(set)

@@ -1,12 +1,14 @@
-//! Who holds each slot, as a table of the configurations that there are and each slot's row in it.
+//! Stores slot configurations as a table of shared rows plus one row index per slot.
 //!
-//! Slots that have the same history have the same configuration, so there are few rows: hundreds in a cluster of a few
-//! nodes, however many slots a change touches. A change is worked out once for each row; a new version of the map copies
-//! two bytes a slot and a pointer a row; and what is asked of all slots is asked of the rows. Simulated clusters use few
-//! slots (`Founding::slots`): the row that all later ones share is kept once.
+//! Slots with the same history share a configuration, so a cluster of a few nodes has only hundreds
+//! of rows, however many slots a change touches. A change is computed once per row, and queries
+//! over all slots scan the rows. A new version of the map copies two bytes per slot and one pointer
+//! per row. Simulated clusters use few slots (`Founding::slots`), so the row index that all
+//! trailing slots share is stored once.
 //!
-//! Invariants: each slot's row is in the table; a row's count is the number of its slots, and rows of none are free;
-//! `places` is whole blocks, and all slots after it are in row `rest`.
+//! Invariants: every slot's row exists; a row's count equals its number of slots, and rows with a
+//! count of zero are on the free list; `places` consists of whole blocks, and all slots beyond it
+//! use row `rest`.
 
 #[cfg(test)]
 mod tests;
@@ -21,22 +23,23 @@ use super::SlotConfig;
 use crate::map::slot_set::SlotSet;
 
 const COUNT: usize = SLOTS as usize;
-/// So many rows stay free before one is used again: versions that follow one another seldom have different
-/// configurations in one row, and are compared quickly ([`Table::changed`]).
+/// Number of free rows kept before one is reused. Delaying reuse means that consecutive versions
+/// rarely have different configurations in the same row, which keeps [`Table::changed`] fast.
 const RESTING: usize = 64;
-/// Slots whose rows are compared at once.
+/// Number of slots whose row indices are compared at once.
 const BLOCK: usize = 128;
-/// A shard with fewer slots than one in two to this power looks at each of them.
+/// A shard that has fewer than one in 2^`SPARSE_LOG2` of the slots checks each of its slots instead
+/// of comparing blocks.
 const SPARSE_LOG2: u32 = 4;
 
 const _: () = assert!(COUNT.is_multiple_of(BLOCK) && BLOCK >= 1 << SPARSE_LOG2);
 
-/// The configurations of all slots. Copies share what neither changes.
+/// The configurations of all slots. Clones share unchanged data.
 #[derive(Clone, Debug)]
 pub(crate) struct Table {
-    /// The row of each slot, from the first on; whole blocks.
+    /// Row index of each slot, starting at slot 0, in whole blocks.
     places: Arc<[u16]>,
-    /// The row of all others.
+    /// Row index of all slots beyond `places`.
     rest: u16,
     rows: Arc<Rows>,
 }
@@ -44,20 +47,20 @@ pub(crate) struct Table {
 #[derive(Clone, Debug)]
 struct Rows {
     all: Vec<Row>,
-    /// The rows without a slot, the first to be free first.
+    /// Unused rows, in the order in which they were freed.
     free: VecDeque<u16>,
 }
 
 #[derive(Clone, Debug)]
 struct Row {
     config: Arc<SlotConfig>,
-    /// The configuration's, beside the others'.
+    /// Copy of the configuration's `ver`, so that comparing rows does not follow the pointer.
     ver: MapIdx,
     count: u16,
 }
 
 impl Rows {
-    /// The row of a configuration that has no slot yet.
+    /// Adds a row for `config`, with no slots yet, and returns its index.
     fn add(&mut self, config: SlotConfig) -> u16 {
         let row = Row { ver: config.ver, config: Arc::new(config), count: 0 };
         if self.free.len() > RESTING
@@ -70,7 +73,7 @@ impl Rows {
         u16::try_from(self.all.len() - 1).expect("rows have slots, which are fewer")
     }
 
-    /// A slot goes from one row to another.
+    /// Updates the counts for one slot that moves from row `from` to row `to`.
     fn pass(&mut self, from: u16, to: u16) {
         self.all[usize::from(to)].count += 1;
         let row = &mut self.all[usize::from(from)];
@@ -81,7 +84,7 @@ impl Rows {
     }
 }
 
-/// What a change made of a row.
+/// The result of applying a change to one row.
 #[derive(Clone, Copy, PartialEq)]
 enum Became {
     Untried,
@@ -90,24 +93,25 @@ enum Became {
 }
 
 impl Table {
-    /// All slots of one configuration.
+    /// Creates a table in which every slot has `config`.
     pub(crate) fn of(config: SlotConfig) -> Self {
         let row = Row { ver: config.ver, config: Arc::new(config), count: SLOTS };
         let rows = Rows { all: vec![row], free: VecDeque::new() };
         Self { places: Arc::default(), rest: 0, rows: Arc::new(rows) }
     }
 
-    /// The first `count` slots of one configuration, the others of none.
+    /// Creates a table in which the first `count` slots have `config` and the rest have the default
+    /// configuration.
     pub(crate) fn of_first(count: u16, config: SlotConfig) -> Self {
         let (first, rest) = (usize::from(count), COUNT - usize::from(count));
         Self::of_runs(vec![(first, config), (rest, SlotConfig::default())])
     }
 
-    /// Slot by slot, from the first on: runs of equal configurations, each with its length.
+    /// Creates a table from (length, configuration) runs, starting at slot 0.
     ///
     /// # Panics
     ///
-    /// Unless the lengths sum up to the number of slots.
+    /// If the lengths do not add up to the number of slots.
     pub(crate) fn of_runs(runs: Vec<(usize, SlotConfig)>) -> Self {
         let mut known: BTreeMap<SlotConfig, u16> = BTreeMap::new();
         let mut rows = Rows { all: Vec::new(), free: VecDeque::new() };
@@ -126,7 +130,7 @@ impl Table {
         Self { places: places.into(), rest, rows: Arc::new(rows) }
     }
 
-    /// The row that the slot of this index is in.
+    /// Returns the row index of slot `idx`.
     #[inline]
     fn place(&self, idx: usize) -> usize {
         usize::from(self.places.get(idx).copied().unwrap_or(self.rest))
@@ -137,13 +141,13 @@ impl Table {
         &self.rows.all[self.place(idx)]
     }
 
-    /// The configuration of a slot.
+    /// Returns the configuration of `slot`.
     #[inline]
     pub(crate) fn get(&self, slot: Slot) -> &SlotConfig {
         &self.row(slot.index()).config
     }
 
-    /// The configurations in the order of the slots, each with the number of slots that follow one another with it.
+    /// Returns the configurations as (length, configuration) runs, in slot order.
     pub(crate) fn runs(&self) -> Vec<(usize, &SlotConfig)> {
         let rest = (COUNT - self.places.len(), self.rest);
         let mut runs: Vec<(usize, &SlotConfig)> = Vec::new();
@@ -160,13 +164,13 @@ impl Table {
         runs
     }
 
-    /// The configurations that there are, each with the number of its slots.
+    /// Returns the configurations in use, each with its number of slots.
     pub(crate) fn configs(&self) -> impl Iterator<Item = (&SlotConfig, u16)> {
         let used = self.rows.all.iter().filter(|row| row.count > 0);
         used.map(|row| (&*row.config, row.count))
     }
 
-    /// The slots of whose configuration `is_it` holds.
+    /// Returns the slots whose configuration satisfies `is_it`.
     pub(crate) fn slots_where(&self, is_it: impl Fn(&SlotConfig) -> bool) -> SlotSet {
         let are: Vec<bool> =
             self.rows.all.iter().map(|row| row.count > 0 && is_it(&row.config)).collect();
@@ -177,7 +181,8 @@ impl Table {
         Slot::all().take(end).filter(|slot| are[self.place(slot.index())]).collect()
     }
 
-    /// Does `change` to the configurations of `slots`, once to equal ones; it says whether it did anything.
+    /// Applies `change` to the configurations of `slots`, once per row. `change` returns whether it
+    /// modified the configuration.
     pub(crate) fn change(
         &mut self,
         slots: &SlotSet,
@@ -206,7 +211,7 @@ impl Table {
             became[before] = Became::Other(rows.add(config));
         }
         for slot in slots.iter() {
-            // Those beyond are in a row that has not changed.
+            // Slots beyond `places` are in a row that did not change.
             let Some(place) = places.get_mut(slot.index()) else { break };
             if let Became::Other(after) = became[usize::from(*place)] {
                 rows.pass(*place, after);
@@ -215,7 +220,7 @@ impl Table {
         }
     }
 
-    /// Gives each of `slots` a place of its own.
+    /// Extends `places` to cover all of `slots`.
     fn reach(&mut self, slots: &SlotSet) {
         let end = slots.iter().last().map_or(0, |slot| slot.index() + 1).next_multiple_of(BLOCK);
         if end > self.places.len() {
@@ -225,8 +230,9 @@ impl Table {
         }
     }
 
-    /// The slots, every 2^`log2`-th from `first` on, whose configuration is another one in `older`. `is_one_log`: both are
-    /// of one log, where configurations of equal ver are equal.
+    /// Returns the slots whose configuration differs from `older`, among every 2^`log2`-th slot
+    /// starting at `first`. Set `is_one_log` if both tables come from the same log, where equal
+    /// `ver` implies equal configurations.
     pub(crate) fn changed<'t>(
         &'t self,
         older: &'t Self,
@@ -238,10 +244,10 @@ impl Table {
         };
         let is_shared =
             Arc::ptr_eq(&self.places, &older.places) && Arc::ptr_eq(&self.rows, &older.rows);
-        // Most slots are in the row that they were in: whether that is still the same is found once.
+        // Most slots keep their row index, so compare each row only once.
         let rows = self.rows.all.iter().zip(&older.rows.all).take_while(|_| !is_shared);
         let are_same: Vec<bool> = rows.clone().map(|(new, old)| is_same(new, old)).collect();
-        // Unless a row has had other slots meanwhile, a slot that is in the row that it was in has not changed.
+        // Unless a row has been reused, a slot with the same row index is unchanged.
         let is_reused = |((new, old), is_same): ((&Row, &Row), &bool)| {
             !is_same && new.count > 0 && old.count > 0
         };
@@ -274,11 +280,11 @@ impl Table {
         })
     }
 
-    /// Checks what must always hold.
+    /// Checks the table's invariants.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// If an invariant is violated.
     pub(crate) fn check_invariants(&self) {
         let mut counts = vec![0u16; self.rows.all.len()];
         (0..COUNT).for_each(|slot| counts[self.place(slot)] += 1);
@@ -296,7 +302,7 @@ impl PartialEq for Table {
     fn eq(&self, other: &Self) -> bool {
         let is_shared =
             Arc::ptr_eq(&self.places, &other.places) && Arc::ptr_eq(&self.rows, &other.rows);
-        // Whatever the rows are that the configurations are in.
+        // Compare the configurations, not the row indices.
         is_shared || (0..COUNT).all(|slot| self.row(slot).config == other.row(slot).config)
     }
 }

@@ -1,11 +1,11 @@
-//! What a node's shards are given of the cluster: the map, and the leases that answers depend on.
+//! The cluster state that a node's shards see: the map, and the leases that replies depend on.
 //!
-//! `Controller` owns it and publishes a new one whole when the map changes; the deadlines of leases are shared between
-//! versions and move on by themselves. All times are of this node's own clock.
+//! `Controller` owns the view and publishes a new one whenever the map changes. Lease deadlines are
+//! shared between versions and are extended in place. All times are on this node's clock.
 //!
-//! Order that the protocol rests on (section 6.5): whoever grants a lease first raises `granted_until` and then reads the
-//! index it has applied; whoever applies a map first publishes the index and then reads `granted_until`. One thread does
-//! both here: `Controller`'s.
+//! The protocol depends on this ordering (section 6.5): granting a lease raises `granted_until`
+//! before it reads the applied index, and applying a map publishes the index before it reads
+//! `granted_until`. Both run on the `Controller` thread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,36 +17,37 @@ use ringhold_types::time::{Duration, Instant};
 use crate::map::Map;
 use crate::timing::META_LEASE;
 
-/// Who has had no answer of a metadata leader for so long is not led: each asks it every 50 ms, of a thousand nodes every 500.
+/// Time without a reply from the metadata leader after which a node considers itself leaderless.
+/// Nodes send the leader a heartbeat every 50 ms, or every 500 ms in a cluster of a thousand nodes.
 pub const LEADERLESS: Duration = Duration::from_secs(1);
 
-/// What a shard acts on.
+/// The cluster state that a shard acts on.
 #[derive(Clone, Debug)]
 pub struct View {
-    /// The map.
     pub map: Arc<Map>,
-    /// Whose view it is.
+    /// This node's member identity.
     pub me: Member,
-    /// The leases.
     pub leases: Arc<Leases>,
 }
 
 impl View {
-    /// Whether this node may answer at `now` as far as the metadata goes: a leader whom a majority of the voters follows was in touch
-    /// with it lately. Where slots that are lost wait for an operator that is not needed.
+    /// Returns whether this node holds a metadata lease at `now`, meaning that a leader backed by a
+    /// quorum replied to it recently. No lease is needed if auto-reset is disabled.
     #[inline]
     #[must_use]
     pub fn has_meta_lease(&self, now: Instant) -> bool {
         !self.map.settings.is_auto_reset || now < self.leases.meta_until()
     }
 
-    /// Whether a leader whom a majority of the voters follows has answered this node lately: changes of the map can be decided on.
+    /// Returns whether a leader backed by a quorum replied to this node within [`LEADERLESS`], so
+    /// that map changes can be committed.
     #[must_use]
     pub fn is_led(&self, now: Instant) -> bool {
         now.after(META_LEASE - LEADERLESS) < self.leases.meta_until()
     }
 
-    /// Whether nobody but this node has, or may get, a copy of any slot, and no write needs one.
+    /// Returns whether this node is standalone: no other node holds or may receive a replica, and
+    /// writes need no backup.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         let is_other = |member| member != self.me;
@@ -59,18 +60,19 @@ impl View {
     }
 }
 
-/// The leases between this node and the others.
+/// The leases that this node holds from, and has granted to, other nodes.
 #[derive(Debug, Default)]
 pub struct Leases {
-    /// Whether this node's clock went wrong since the leases were earned: until [`Leases::trust`] none is.
+    /// Whether this node's clock has misbehaved. No lease can be acquired until [`Leases::trust`]
+    /// is called.
     is_distrusted: Arc<AtomicBool>,
-    /// How often it did.
+    /// Number of times that the clock has misbehaved.
     distrusts: Arc<AtomicU64>,
     meta_until: Deadline,
     peers: BTreeMap<NodeId, Peer>,
 }
 
-/// A deadline that moves only forward.
+/// A deadline that only moves forward, unless it is cleared.
 #[derive(Clone, Debug, Default)]
 struct Deadline(Arc<AtomicU64>);
 
@@ -90,20 +92,21 @@ impl Deadline {
 
 #[derive(Clone, Debug)]
 struct Peer {
-    /// Whose answers `held_until` is of.
+    /// The incarnation that granted the lease in `held_until`.
     member: Member,
     held_until: Deadline,
-    /// Of the node, whichever its incarnation: an older one may still act on what it was granted.
+    /// End of the last lease granted to any incarnation of the node. An older incarnation may still
+    /// rely on its lease.
     granted_until: Deadline,
-    /// Whether it has hardly any room left for copies.
+    /// Whether the peer is nearly out of memory for replicas.
     is_short: Arc<AtomicBool>,
-    /// The newest map that it is known to act on.
+    /// The newest map index that the peer is known to have applied.
     applied: Arc<AtomicU64>,
 }
 
 impl Leases {
-    /// These leases among the members of `map`: what is held of a member that is gone is dropped, what was granted to
-    /// its node is kept.
+    /// Returns these leases updated for the members of `map`. A lease held from a replaced
+    /// incarnation is dropped, and a lease granted to its node is kept.
     #[must_use]
     pub fn among(&self, map: &Map) -> Self {
         let mut peers = self.peers.clone();
@@ -129,7 +132,7 @@ impl Leases {
         }
     }
 
-    /// The read lease held from `member` ends at this time.
+    /// Returns the expiry time of the read lease held from `member`.
     #[inline]
     #[must_use]
     pub fn held_until(&self, member: Member) -> Instant {
@@ -137,62 +140,63 @@ impl Leases {
         peer.map_or(Instant(0), |peer| peer.held_until.get())
     }
 
-    /// The last read lease granted to `node` ends at this time.
+    /// Returns the expiry time of the last read lease granted to `node`.
     #[must_use]
     pub fn granted_until(&self, node: NodeId) -> Instant {
         self.peers.get(&node).map_or(Instant(0), |peer| peer.granted_until.get())
     }
 
-    /// The last read lease granted to anybody ends at this time.
+    /// Returns the latest expiry time of any read lease that this node has granted.
     #[must_use]
     pub fn granted_until_max(&self) -> Instant {
         let all = self.peers.values().map(|peer| peer.granted_until.get());
         all.max().unwrap_or_default()
     }
 
-    /// Whether `member` has said that it has hardly any room left for copies.
+    /// Returns whether `member` has reported that it is nearly out of memory for replicas.
     #[must_use]
     pub fn is_short(&self, member: Member) -> bool {
         let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
         peer.is_some_and(|peer| peer.is_short.load(Ordering::Relaxed))
     }
 
-    /// Notes what `member` says of its room.
+    /// Records whether `member` is nearly out of memory for replicas.
     pub fn note_short(&self, member: Member, is_short: bool) {
         if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
             peer.is_short.store(is_short, Ordering::Relaxed);
         }
     }
 
-    /// Whether `member` has said that it acts on the map of this index, or on a newer one.
+    /// Returns whether `member` has reported that it applied at least this map index.
     #[must_use]
     pub fn has_applied(&self, member: Member, MapIdx(idx): MapIdx) -> bool {
         let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
         peer.is_some_and(|peer| peer.applied.load(Ordering::Relaxed) >= idx)
     }
 
-    /// Notes that `member` says so.
+    /// Records that `member` has applied this map index.
     pub fn note_applied(&self, member: Member, MapIdx(idx): MapIdx) {
         if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
             peer.applied.fetch_max(idx, Ordering::Relaxed);
         }
     }
 
-    /// The metadata lease ends at this time.
+    /// Returns the expiry time of the metadata lease.
     #[inline]
     #[must_use]
     pub fn meta_until(&self) -> Instant {
         self.meta_until.get()
     }
 
-    /// A read lease of `member` is held until then.
+    /// Extends the read lease held from `member` to `until`.
     pub fn hold(&self, member: Member, until: Instant) {
         if let Some(peer) = self.peers.get(&member.node).filter(|peer| peer.member == member) {
             self.earn(&peer.held_until, until);
         }
     }
 
-    /// Who distrusts the clock meanwhile says so first, and then ends all leases: one of both sees the other.
+    /// Extends `lease` unless the clock is distrusted. A concurrent `distrust` sets the flag before
+    /// it clears the leases, so at least one side sees the other's write.
     fn earn(&self, lease: &Deadline, until: Instant) {
         lease.extend(until);
         if self.is_distrusted() {
@@ -200,19 +204,21 @@ impl Leases {
         }
     }
 
-    /// A read lease is granted to `member` until then; false, and nothing is granted, when the map does not know it.
+    /// Records a read lease granted to `member` up to `until`. Returns false, and grants nothing,
+    /// if the member is not in the map.
     #[must_use]
     pub fn grant(&self, member: Member, until: Instant) -> bool {
         let peer = self.peers.get(&member.node).filter(|peer| peer.member == member);
         peer.inspect(|peer| peer.granted_until.extend(until)).is_some()
     }
 
-    /// The metadata lease is held until then.
+    /// Extends the metadata lease to `until`.
     pub fn hold_meta(&self, until: Instant) {
         self.earn(&self.meta_until, until);
     }
 
-    /// Ends every lease that is held, and has none earned: the clock cannot be trusted.
+    /// Marks the clock as unreliable: ends all held leases and prevents new ones from being
+    /// acquired.
     pub fn distrust(&self) {
         self.is_distrusted.store(true, Ordering::SeqCst);
         self.distrusts.fetch_add(1, Ordering::SeqCst);
@@ -220,19 +226,21 @@ impl Leases {
         self.peers.values().for_each(|peer| peer.held_until.end());
     }
 
-    /// How often that was done: what was counted by the clock before does not count.
+    /// Returns the number of calls to [`Leases::distrust`]. Time measured before the latest call is
+    /// invalid.
     #[must_use]
     pub fn distrusts(&self) -> u64 {
         self.distrusts.load(Ordering::SeqCst)
     }
 
-    /// Whether that was done.
+    /// Returns whether the clock is currently distrusted.
     #[must_use]
     pub fn is_distrusted(&self) -> bool {
         self.is_distrusted.load(Ordering::SeqCst)
     }
 
-    /// Leases may be earned again: what was asked for before is forgotten.
+    /// Allows leases to be acquired again. The caller must have discarded its earlier lease
+    /// requests.
     pub fn trust(&self) {
         self.is_distrusted.store(false, Ordering::SeqCst);
     }

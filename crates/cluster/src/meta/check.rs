@@ -1,9 +1,10 @@
-//! What a message must be before the crate `raft` sees it.
+//! Validates peer messages before they reach the `raft` crate.
 //!
-//! The crate trusts its peers: each rule here stands for messages on which it would panic, take up a broken log, or
-//! depose a healthy leader (docs/design/replication.md, section 15). A message that breaks a rule is a [`Violation`]:
-//! its sender is broken, or another program, and its connection is closed. A message that is merely late or not for
-//! this role is dropped in silence.
+//! That crate trusts its peers. Each rule here blocks messages that would make it panic, accept a
+//! corrupt log, or depose a healthy leader (docs/design/replication.md, section 15). A message that
+//! breaks a rule is a [`Violation`]: the sender is faulty or is a different program, and its
+//! connection is closed. A message that is only stale, or irrelevant to the node's role, is dropped
+//! silently.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,94 +19,93 @@ use super::observers::commands;
 use crate::codec::{Decode, Malformed};
 use crate::map::Map;
 
-/// How far a message's term may be ahead. Terms grow by one with each election: no honest one comes near.
+/// Maximum amount by which a message's term may exceed the local term. Terms grow by one per
+/// election, so a correct peer never comes close.
 pub const TERM_LEAP_MAX: u64 = 1 << 32;
-/// The greatest index of a map, and the greatest term on a disk: no log comes near, and the crate counts on from there.
+/// Maximum map index and maximum term on disk. No real log comes close, and the limit leaves `raft`
+/// headroom to keep counting.
 pub const NUMBER_MAX: u64 = 1 << 62;
-/// The most reads that wait for a leader's confirmation; more are dropped, and repeated by who asked.
+/// Maximum number of reads waiting for the leader's confirmation. Further reads are dropped, and
+/// their senders retry.
 pub const READS_MAX: usize = 4096;
 
-/// The rule that a message breaks.
+/// A protocol rule that a message breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Violation {
-    /// It names another sender than the peer that its connection belongs to.
+    /// The sender field does not match the peer that owns the connection.
     WrongSender {
-        /// Whom it names.
+        /// The claimed sender.
         from: RaftId,
     },
-    /// It is for somebody else.
+    /// The message is addressed to another node.
     WrongTarget {
-        /// For whom.
+        /// The addressee.
         to: RaftId,
     },
-    /// Its sender votes and learns nowhere, is no node's, and nobody named it as leader. An honest voter that was
-    /// removed, and has not heard of it, is refused so too: this alone is no breach of the protocol.
+    /// The sender is not a voter, a learner, a live node or an admitted id. A removed voter that
+    /// has not learned of its removal also gets this error, so it does not prove that the sender is
+    /// faulty.
     NotMember {
-        /// The sender.
         from: RaftId,
     },
-    /// Its term is 0, or (a request to read) is not, or is more than [`TERM_LEAP_MAX`] ahead.
+    /// The term is more than [`TERM_LEAP_MAX`] ahead, is nonzero in a read request, or is 0 in any
+    /// other message.
     Term {
-        /// The term.
+        /// The message's term.
         term: u64,
-        /// This node's.
+        /// The local term.
         own: u64,
     },
-    /// An append follows index 0, though every log begins with a map, or the term there is 0.
+    /// An append has a previous index or term of 0, although every log starts with a map.
     Start {
-        /// The index it follows.
+        /// The previous index.
         idx: u64,
     },
-    /// Entries are not contiguous from the index they follow.
+    /// The entries do not follow the previous index contiguously.
     Hole {
-        /// The index that should have come.
         expected: u64,
-        /// The one that did.
         found: u64,
     },
-    /// An entry's term is less than the one before it, or more than the message's.
+    /// An entry's term is lower than that of the previous entry or higher than that of the message.
     EntryTerm {
         /// The entry's index.
         idx: u64,
-        /// Its term.
+        /// The entry's term.
         term: u64,
     },
-    /// An entry is too long, or its bytes are no commands or no membership change.
+    /// An entry is too large, or does not decode as commands or a membership change.
     Entry {
-        /// Its index.
+        /// The entry's index.
         idx: u64,
-        /// What is wrong with it.
         cause: Malformed,
     },
-    /// More is said to be committed than this node has.
+    /// The commit index is beyond the end of the local log.
     CommitBeyondLog {
-        /// The index.
         commit: u64,
-        /// This node's last.
+        /// The last local index.
         last: u64,
     },
-    /// A follower answers about entries that this leader does not have.
+    /// A follower's reply refers to entries that this leader does not have.
     IndexBeyondLog {
-        /// The index.
         idx: u64,
-        /// This node's last.
+        /// The last local index.
         last: u64,
     },
-    /// It contradicts what is committed.
+    /// The message contradicts a committed entry.
     Committed {
-        /// Where.
         idx: u64,
     },
-    /// Members of a map that cannot be.
+    /// A snapshot has an invalid membership.
     Membership,
-    /// A map that is not readable, not the one at its index, beyond [`NUMBER_MAX`], or another cluster's.
+    /// A snapshot's map is malformed, has the wrong index or one above [`NUMBER_MAX`], or belongs
+    /// to another cluster.
     Map {
-        /// The index.
+        /// The snapshot's index.
         idx: u64,
     },
-    /// A read in somebody else's name.
+    /// A read request or reply names the wrong reader.
     Reader {
-        /// In whose.
+        /// The reader named in the message.
         reader: RaftId,
     },
 }
@@ -137,24 +137,24 @@ impl fmt::Display for Violation {
 
 impl std::error::Error for Violation {}
 
-/// What is to be done with a message that breaks no rule.
+/// How to handle a valid message.
 #[derive(Debug)]
 pub(super) enum Verdict {
-    /// Nothing: it is late, or for another role.
+    /// Ignore it, because it is stale or irrelevant to this node's role.
     Drop,
-    /// It is stepped.
+    /// Pass it to `raft`.
     Step,
-    /// It is stepped, and carries this map.
+    /// Pass it to `raft`. It is a snapshot that contains this map.
     StepMap(Arc<Map>),
 }
 
-/// The map that `saved` carries.
+/// Decodes the map in `saved` and validates its index.
 pub(super) fn map_of(saved: &SavedMap) -> Option<Map> {
     let map = Map::from_bytes(&saved.map).ok()?;
     (map.idx == MapIdx(saved.idx) && (1..=NUMBER_MAX).contains(&saved.idx)).then_some(map)
 }
 
-/// Checks one entry by itself.
+/// Validates a single entry, without regard to the log.
 pub(super) fn check_entry(entry: &LogEntry) -> Result<(), Malformed> {
     entry.payload.check_len()?;
     match &entry.payload {
@@ -164,7 +164,7 @@ pub(super) fn check_entry(entry: &LogEntry) -> Result<(), Malformed> {
 }
 
 impl MetaLog {
-    /// What is to be done with a message.
+    /// Validates a message from `peer` and decides how to handle it.
     pub(super) fn check(&self, peer: RaftId, message: &MetaMessage) -> Result<Verdict, Violation> {
         let (from, to, own) = (message.from, message.to, self.term());
         if from != peer || from == self.raft_id {
@@ -188,8 +188,8 @@ impl MetaLog {
         Ok(if is_wanted { Verdict::Step } else { Verdict::Drop })
     }
 
-    /// Whether messages of `id` are taken: it votes or learns, as far as this node knows; a living node announced it;
-    /// or it was named by [`MetaLog::admit`].
+    /// Returns whether messages from `id` are accepted: it is a known voter or learner, a live node
+    /// announced it, or it was passed to [`MetaLog::admit`].
     fn is_known(&self, id: RaftId) -> bool {
         self.membership().contains(id)
             || self.admitted.contains(&id)
@@ -200,11 +200,11 @@ impl MetaLog {
                     .any(|(_, node)| node.is_alive && node.announced.raft_id == id.0)
     }
 
-    /// Whether a message without a map is to be stepped.
+    /// Validates a message other than a snapshot and returns whether to pass it to `raft`.
     fn check_body(&self, message: &MetaMessage) -> Result<bool, Violation> {
         let (from, own) = (message.from, self.term());
         let last = self.last_idx();
-        // What an older term says may be outdated, and the crate leaves it alone.
+        // A message from an older term may be outdated, and `raft` ignores it.
         let is_current = message.term >= own;
         let is_leaders = message.term == own && self.leader() == Some(from);
         let is_answer = message.term == own && self.is_leader();
@@ -222,8 +222,9 @@ impl MetaLog {
                 check_answer(is_answer, last, [*idx, *hint, *commit])?;
                 Ok(is_member)
             }
-            // A candidate that this node does not know as a voter may be one all the same: this log may lag behind
-            // the change that made it one. But only known members may ask to overlook a living leader.
+            // An unknown candidate may still be a voter, because the local log may lag behind the
+            // change that added it. Only known members may request a transfer vote, which overrides
+            // a live leader.
             Body::VoteRequest { kind, .. } => Ok(is_member || *kind != Vote::Transfer),
             Body::Voted { .. } => Ok(is_member),
             Body::Heartbeat { commit, read: _ } if is_current && *commit > last => {
@@ -277,14 +278,16 @@ impl MetaLog {
             contradicted |= self.contradicts(entry.idx, entry.term);
             (before, term_before) = (entry.idx, entry.term);
         }
-        // An older leader's message may be late and hold what a newer leader replaced.
+        // A delayed message from an earlier leader may contain entries that a later leader
+        // replaced.
         if contradicted && term >= self.term() {
             return Err(Violation::Committed { idx: self.commit_idx() });
         }
         Ok(())
     }
 
-    /// Whether another entry is committed at `idx`, as far as that is still known.
+    /// Returns whether an entry with a different term is committed at `idx`. Compacted entries
+    /// cannot be checked.
     fn contradicts(&self, idx: u64, term: u64) -> bool {
         let log = &self.raw.raft.raft_log;
         let is_known = idx <= log.committed && idx >= self.store().base();

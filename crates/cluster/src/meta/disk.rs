@@ -1,18 +1,23 @@
-//! The bytes of a voter's log on its disk.
+//! On-disk format of a voter's log.
 //!
-//! A file is [`MAGIC`], the version (two bytes, little-endian), and frames; a frame is [`MARK`], the length of its payload,
-//! the CRC32C of length and payload (four bytes each, little-endian), and the payload. The first frame is the [`Header`]:
-//! whose log it is. Each further one is a [`Saved`]: what one fsync made durable, and the only thing that a crash can tear.
+//! A file consists of [`MAGIC`], the version (two bytes, little-endian), and frames. A frame
+//! consists of [`MARK`], the payload length, the CRC32C of length and payload (four bytes each,
+//! little-endian), and the payload. The first frame is the [`Header`], which identifies the owner.
+//! Each later frame is a [`Saved`] record: the data of one fsync, and the only unit that a crash
+//! can tear.
 //!
-//! How the caller writes: [`super::output::Persist::Append`] is [`append`]ed and fsynced. [`super::output::Persist::Replace`] is a whole
-//! [`file()`]: written to another name in the same directory, fsynced, renamed over the old one, and the directory fsynced;
-//! a crash leaves the old file or the new one. A process that starts reads the file ([`recover`]) and replaces it at once
-//! by one with its own nonce ([`super::MetaLog::saved`]), which also cuts a torn tail off. It holds a lock on the directory
-//! meanwhile and as long as it lives.
+//! The caller performs the I/O. For [`super::output::Persist::Append`], it writes the output of
+//! [`append`] and calls fsync. For [`super::output::Persist::Replace`], it writes a whole
+//! [`file()`] under a temporary name in the same directory, fsyncs it, renames it over the old
+//! file, and fsyncs the directory, so a crash leaves either the old file or the new one. At
+//! startup, a process reads the file ([`recover`]) and immediately replaces it with one that has
+//! its own nonce ([`super::MetaLog::saved`]), which also removes a torn tail. The process holds a
+//! lock on the directory from then until it exits.
 //!
-//! A last frame that is torn was never acknowledged, and is left out, unless what is left ends below the commit index
-//! that the file itself names. Anything else (a damaged frame that valid ones follow, entries that do not fit together,
-//! another voter's or cluster's file) is a [`DiskError`]: a voter that has forgotten what it promised must not vote.
+//! A torn last frame was never acknowledged and is ignored, unless the remaining log ends below the
+//! commit index recorded in the file. Any other problem is a [`DiskError`]: a corrupt frame
+//! followed by valid ones, inconsistent entries, or a file of another voter or cluster. A voter
+//! that has forgotten its promises must not vote.
 
 use std::fmt;
 use std::sync::Arc;
@@ -25,29 +30,33 @@ use super::membership::RaftId;
 use crate::codec::{Decode, Encode, Malformed, encoded_struct};
 use crate::map::{ClusterId, Map};
 
-/// The first bytes of a file.
+/// The bytes at the start of a log file.
 pub const MAGIC: &[u8; 8] = b"RINGMETA";
-/// The version of the format that is written. Versions are powers of two: with a bit flipped none is another.
+/// The format version that this build writes. Versions are powers of two, so a single bit flip
+/// cannot turn one into another.
 pub const VERSION: u16 = 32;
-/// The oldest version that is read: it is the same without [`crate::map::command::Command::SetZone`] and the commands after it, those of the
-/// balancer being new in version 4, [`crate::map::command::Command::SetMemory`] in version 8, [`crate::map::balancing::Outcome::Cancelled`] in version 16,
-/// and [`crate::map::command::Command::Leased`] in version 32.
+/// The oldest format version that this build reads.
+///
+/// Version 1 lacks [`crate::map::command::Command::SetZone`] and all later commands. Version 4
+/// added the balancer commands, version 8 [`crate::map::command::Command::SetMemory`], version 16
+/// [`crate::map::balancing::Outcome::Cancelled`], and version 32
+/// [`crate::map::command::Command::Leased`].
 pub const VERSION_MIN: u16 = 1;
-/// The first bytes of a frame.
+/// The bytes at the start of each frame.
 pub const MARK: &[u8; 4] = b"\xF5rm1";
-/// The longest payload of a frame, in bytes; more is damage. A map, and as much as a leader may have uncommitted.
+/// Maximum payload size of a frame, in bytes. It covers a map plus the most that a leader may leave
+/// uncommitted, so a larger length indicates corruption.
 pub const FRAME_LEN_MAX: usize = 128 << 20;
 const FRAME_HEAD_LEN: usize = 12;
 const FILE_HEAD_LEN: usize = MAGIC.len() + 2;
 
-/// Whose log a file is.
+/// Identifies the owner of a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The voter.
     pub raft_id: RaftId,
-    /// Its cluster.
     pub cluster: ClusterId,
-    /// Drawn by the process that wrote the file: its successor proves with it that this one is gone.
+    /// Nonce of the process that wrote the file. Its successor presents the nonce to prove that
+    /// this process has exited.
     pub nonce: u128,
 }
 
@@ -65,14 +74,13 @@ impl Decode for ClusterId {
 
 encoded_struct!(Header { raft_id, cluster, nonce });
 
-/// A voter's promises.
+/// Raft hard state: the term, vote and commit index that must survive a restart.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Hard {
-    /// Its term.
     pub term: u64,
-    /// Whom it gave its vote in that term; 0: nobody.
+    /// The candidate voted for in `term`, or 0 for none.
     pub vote: RaftId,
-    /// What it knew to be committed.
+    /// The highest index known to be committed.
     pub commit: u64,
 }
 
@@ -93,84 +101,77 @@ impl Hard {
     }
 }
 
-/// What is made durable at a time.
+/// The data made durable by one write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Saved {
-    /// The map that the log begins with; in the first frame after the header alone.
+    /// The snapshot that the log starts with. Present only in the first frame after the header.
     pub map: Option<SavedMap>,
-    /// Entries; one at the index of an older one replaces it and all that follow.
+    /// Log entries. An entry at an existing index replaces that entry and all later ones.
     pub entries: Vec<LogEntry>,
-    /// The promises, as of now.
+    /// The current hard state.
     pub hard: Hard,
 }
 
 encoded_struct!(Saved { map, entries, hard });
 
-/// What a file says.
+/// The contents of a log file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// Whose it is.
     pub header: Header,
-    /// All of it.
+    /// All records merged into one.
     pub saved: Saved,
-    /// The map that its log begins with.
+    /// The decoded map that the log starts with.
     pub map: Option<Arc<Map>>,
-    /// The bytes that count, from the start of the file; what follows is a torn tail.
+    /// Length of the valid prefix of the file, in bytes. Anything after it is a torn tail.
     pub len: usize,
 }
 
-/// Whose file it should be. `None`: whosever it is.
+/// The expected owner of a log file. A field that is `None` matches any value.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Expected {
-    /// The voter.
     pub raft_id: Option<RaftId>,
-    /// The cluster.
     pub cluster: Option<ClusterId>,
 }
 
-/// Why a file cannot be used. Trying again does not help.
+/// A permanent error that makes a log file unusable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskError {
-    /// Where in the file, in bytes from its start.
+    /// Byte offset of the problem in the file.
     pub offset: usize,
-    /// What is wrong there.
     pub fault: Fault,
 }
 
-/// What is wrong with a file.
+/// The kind of problem in a log file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// It does not begin as one.
+    /// The file does not start like a metadata log.
     NotALog,
-    /// It is of another version.
+    /// The format version is unsupported.
     Version {
-        /// Which one.
         found: u16,
     },
-    /// It is another voter's.
+    /// The file belongs to another voter.
     RaftId {
-        /// Whose.
         found: RaftId,
     },
-    /// It is another cluster's.
+    /// The file belongs to another cluster.
     Cluster {
-        /// Whose.
         found: ClusterId,
     },
-    /// A frame is damaged, and valid ones follow it.
+    /// A corrupt frame is followed by valid frames.
     Damaged,
-    /// A frame is whole, and does not say what a frame says.
+    /// A frame has a valid checksum but cannot be decoded.
     Malformed(Malformed),
-    /// A frame does not fit those before it.
+    /// A frame is inconsistent with the earlier ones.
     Incoherent {
-        /// What does not fit.
+        /// Description of the inconsistency.
         what: &'static str,
     },
-    /// The end is torn off, and with it what the file says is committed.
+    /// The file is truncated before its own commit index.
     CommitLost {
-        /// The last index that is left.
+        /// The last remaining index.
         last: u64,
-        /// What is committed.
+        /// The recorded commit index.
         commit: u64,
     },
 }
@@ -204,7 +205,7 @@ impl fmt::Display for DiskError {
 
 impl std::error::Error for DiskError {}
 
-/// The bytes of a whole file.
+/// Encodes a complete log file.
 #[must_use]
 pub fn file(header: &Header, saved: &Saved) -> Vec<u8> {
     let mut out = file_head(header);
@@ -219,7 +220,7 @@ pub(super) fn file_head(header: &Header) -> Vec<u8> {
     out
 }
 
-/// Appends the bytes that go to the end of a file.
+/// Encodes one record to append to a log file.
 pub fn append(saved: &Saved, out: &mut Vec<u8>) {
     frame(saved, out);
 }
@@ -237,7 +238,7 @@ pub(super) fn frame(payload: &impl Encode, out: &mut Vec<u8>) {
     out[start + 8..start + FRAME_HEAD_LEN].copy_from_slice(&crc.to_le_bytes());
 }
 
-/// The payload of the frame that `bytes` begin with.
+/// Returns the payload of the frame at the start of `bytes`, if that frame is valid.
 fn payload(bytes: &[u8]) -> Option<&[u8]> {
     let (mark, rest) = bytes.split_first_chunk::<4>()?;
     let (len, rest) = rest.split_first_chunk::<4>()?;
@@ -248,17 +249,17 @@ fn payload(bytes: &[u8]) -> Option<&[u8]> {
     (found == u32::from_le_bytes(*crc)).then_some(payload)
 }
 
-/// Whether a valid frame begins anywhere in `bytes`.
+/// Returns whether a valid frame starts anywhere in `bytes`.
 fn has_frame(bytes: &[u8]) -> bool {
     let mut marks = bytes.windows(MARK.len()).enumerate().filter(|(_, window)| window == MARK);
     marks.any(|(at, _)| bytes.get(at..).and_then(payload).is_some())
 }
 
-/// Reads a file.
+/// Parses and validates a log file.
 ///
 /// # Errors
 ///
-/// [`DiskError`]: it cannot be used; where, and why.
+/// [`DiskError`], with the offset and the cause, if the file is unusable.
 pub fn recover(bytes: &[u8], expected: Expected) -> Result<Recovered, DiskError> {
     let at = |offset| move |fault| DiskError { offset, fault };
     let not_a_log = at(0)(Fault::NotALog);
@@ -269,7 +270,7 @@ pub fn recover(bytes: &[u8], expected: Expected) -> Result<Recovered, DiskError>
         return Err(at(MAGIC.len())(Fault::Version { found }));
     }
     let mut offset = FILE_HEAD_LEN;
-    // The head is written before the file has its name: it cannot be torn.
+    // The header is written before the file is renamed into place, so it cannot be torn.
     let head = payload(rest).ok_or_else(|| at(offset)(Fault::NotALog))?;
     let header = Header::from_bytes(head).map_err(Fault::Malformed).map_err(at(offset))?;
     check_header(&header, expected).map_err(at(offset))?;
@@ -292,7 +293,7 @@ pub fn recover(bytes: &[u8], expected: Expected) -> Result<Recovered, DiskError>
         }
         offset += FRAME_HEAD_LEN + frame.len();
     }
-    // As the head, the first record comes with the name.
+    // Like the header, the first record is written before the rename.
     let saved = saved.ok_or_else(|| at(offset)(Fault::NotALog))?;
     let (last, commit) = (last_of(&saved), saved.hard.commit);
     if commit > last {
@@ -314,7 +315,7 @@ fn check_header(header: &Header, expected: Expected) -> Result<(), Fault> {
     Ok(())
 }
 
-/// The index and term before the first entry.
+/// Returns the index and term that precede the first entry.
 fn base_of(saved: &Saved) -> (u64, u64) {
     saved.map.as_ref().map_or((0, 0), |map| (map.idx, map.term))
 }
@@ -323,7 +324,7 @@ fn last_of(saved: &Saved) -> u64 {
     saved.entries.last().map_or_else(|| base_of(saved).0, |entry| entry.idx)
 }
 
-/// The first record of a file.
+/// Validates the first record of a file and decodes its map.
 fn begin(header: &Header, mut first: Saved) -> Result<(Saved, Option<Arc<Map>>), Fault> {
     let mut begun = None;
     if let Some(map) = &first.map {
@@ -349,7 +350,7 @@ fn begin(header: &Header, mut first: Saved) -> Result<(Saved, Option<Arc<Map>>),
     Ok((first, begun))
 }
 
-/// A further record.
+/// Validates a later record and merges it into `saved`.
 fn add(saved: &mut Saved, next: Saved) -> Result<(), Fault> {
     let incoherent = |what| Err(Fault::Incoherent { what });
     if next.map.is_some() {

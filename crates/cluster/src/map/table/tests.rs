@@ -1,4 +1,4 @@
-//! The table beside a list of every slot's configuration, over random changes.
+//! Compares the table with a plain list of slot configurations under random changes.
 
 use ringhold_types::id::{Epoch, Generation, MapIdx};
 use ringhold_types::prng::Prng;
@@ -17,7 +17,7 @@ fn first(count: u16) -> (Table, List) {
     (Table::of_first(count, config), list)
 }
 
-/// The same after a change of some slots among the first `count`, and of those alone that it is meant for.
+/// Returns the table and the list after a random change to some of the first `count` slots.
 fn next((table, list): &(Table, List), idx: u64, count: u16, prng: &mut Prng) -> (Table, List) {
     let (mut table, mut list) = (table.clone(), list.clone());
     let from = prng.below(count.into());
