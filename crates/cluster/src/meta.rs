@@ -157,7 +157,7 @@ impl MetaLog {
         durability: Durability,
         map: Map,
     ) -> Self {
-        assert!(map.idx.0 > 0, "a log begins with a map");
+        assert!(map.idx.0 > 0, "a log must start with a map");
         let mut store = Store::empty();
         let saved = SavedMap {
             idx: map.idx.0,
@@ -212,7 +212,7 @@ impl MetaLog {
     }
 
     fn new(raft_id: RaftId, seed: u64, durability: Durability, store: Store) -> Self {
-        assert!(raft_id.0 != 0, "0 is no raft id");
+        assert!(raft_id.0 != 0, "a Raft id must not be 0");
         let config = Config {
             id: raft_id.0,
             election_tick: ELECTION_TICKS.start,
@@ -228,7 +228,7 @@ impl MetaLog {
             ..Config::default()
         };
         let logger = slog::Logger::root(slog::Discard, slog::o!());
-        let raw = RawNode::new(&config, store, &logger).expect("the log's state was checked");
+        let raw = RawNode::new(&config, store, &logger).expect("the log state was validated");
         let mut log = Self {
             raft_id,
             seed,
@@ -410,7 +410,7 @@ impl MetaLog {
     }
 
     fn assert_idle(&self) {
-        assert!(self.pending.is_none(), "nothing is stepped while records are being written");
+        assert!(self.pending.is_none(), "the log must not be stepped while records are being written");
     }
 
     /// Marks snapshots that have been unacknowledged for too long as failed, so that they are
@@ -450,11 +450,11 @@ impl MetaLog {
     pub fn check_invariants(&self) {
         self.store().check_invariants();
         self.history.check_invariants(self.map());
-        assert!(self.map().idx.0 <= self.commit_idx(), "what is applied is committed");
+        assert!(self.map().idx.0 <= self.commit_idx(), "applied entries must be committed");
         assert!(
             self.membership().is_unknown() || self.membership().is_coherent(),
-            "members can be"
+            "the membership must be valid"
         );
-        assert_eq!(self.map().idx.0 == 0, self.membership().is_unknown(), "a map has members");
+        assert_eq!(self.map().idx.0 == 0, self.membership().is_unknown(), "the membership is known if and only if there is a map");
     }
 }

@@ -26,7 +26,8 @@ impl fmt::Display for InvalidName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "a node's name is 1 to {NODE_NAME_LEN_MAX} letters, digits, '.', '_', ':' and '-'"
+            "a node name must be 1 to {NODE_NAME_LEN_MAX} characters: letters, digits, '.', '_', \
+             ':' or '-'"
         )
     }
 }
@@ -73,7 +74,7 @@ impl Encode for NodeName {
 impl Decode for NodeName {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         Self::new(&Arc::<str>::decode(reader)?)
-            .map_err(|InvalidName| Malformed::OutOfRange { what: "name of a node" })
+            .map_err(|InvalidName| Malformed::OutOfRange { what: "node name" })
     }
 }
 
@@ -200,7 +201,7 @@ pub enum NodeState {
     Leaving,
 }
 
-encoded_enum!(NodeState, "state of a node" { 0 => Standby, 1 => Active, 2 => Draining, 3 => Leaving });
+encoded_enum!(NodeState, "node state" { 0 => Standby, 1 => Active, 2 => Draining, 3 => Leaving });
 
 impl NodeState {
     /// Returns whether the node's data must migrate to other nodes.

@@ -70,7 +70,7 @@ impl Rows {
             return place;
         }
         self.all.push(row);
-        u16::try_from(self.all.len() - 1).expect("rows have slots, which are fewer")
+        u16::try_from(self.all.len() - 1).expect("the number of slots bounds the number of rows")
     }
 
     /// Updates the counts for one slot that moves from row `from` to row `to`.
@@ -120,7 +120,7 @@ impl Table {
             let place = *known.entry(config).or_insert_with_key(|config| rows.add(config.clone()));
             places.resize(places.len() + count, place);
         }
-        assert!(places.len() == COUNT, "every slot is in a run");
+        assert!(places.len() == COUNT, "runs must cover every slot");
         places.iter().for_each(|place| rows.all[usize::from(*place)].count += 1);
         let empty = (0..).zip(&rows.all).filter(|(_, row)| row.count == 0).map(|(place, _)| place);
         rows.free = empty.collect();
@@ -288,12 +288,12 @@ impl Table {
     pub(crate) fn check_invariants(&self) {
         let mut counts = vec![0u16; self.rows.all.len()];
         (0..COUNT).for_each(|slot| counts[self.place(slot)] += 1);
-        assert!(self.places.len().is_multiple_of(BLOCK), "places are whole blocks");
+        assert!(self.places.len().is_multiple_of(BLOCK), "row indices must form whole blocks");
         for ((place, row), count) in (0..).zip(&self.rows.all).zip(counts) {
-            assert_eq!(row.count, count, "a row's slots are counted");
-            assert_eq!(row.ver, row.config.ver, "a row has the ver of its configuration");
+            assert_eq!(row.count, count, "a row's count must match its slots");
+            assert_eq!(row.ver, row.config.ver, "a row's ver must match its configuration");
             let free = self.rows.free.iter().filter(|other| **other == place).count();
-            assert_eq!(free, usize::from(count == 0), "rows without slots are free, once");
+            assert_eq!(free, usize::from(count == 0), "each empty row must be on the free list exactly once");
         }
     }
 }

@@ -113,24 +113,24 @@ pub enum Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::WrongSender { from } => write!(f, "names {from} as its sender"),
-            Self::WrongTarget { to } => write!(f, "is for {to}"),
-            Self::NotMember { from } => write!(f, "{from} is no member"),
-            Self::Term { term, own } => write!(f, "term {term}, while this node's is {own}"),
-            Self::Start { idx } => write!(f, "entries follow index {idx}, where no log begins"),
-            Self::Hole { expected, found } => write!(f, "entry {found} in place of {expected}"),
-            Self::EntryTerm { idx, term } => write!(f, "entry {idx} is of term {term}"),
+            Self::WrongSender { from } => write!(f, "wrong sender id {from}"),
+            Self::WrongTarget { to } => write!(f, "addressed to another node ({to})"),
+            Self::NotMember { from } => write!(f, "sender {from} is not a member"),
+            Self::Term { term, own } => write!(f, "invalid term {term} (local term is {own})"),
+            Self::Start { idx } => write!(f, "invalid previous index or term in append after index {idx}"),
+            Self::Hole { expected, found } => write!(f, "expected entry {expected}, found entry {found}"),
+            Self::EntryTerm { idx, term } => write!(f, "entry {idx} has invalid term {term}"),
             Self::Entry { idx, cause } => write!(f, "entry {idx}: {cause}"),
             Self::CommitBeyondLog { commit, last } => {
-                write!(f, "{commit} is said to be committed, the last index is {last}")
+                write!(f, "commit index {commit} is beyond the last log index {last}")
             }
             Self::IndexBeyondLog { idx, last } => {
-                write!(f, "answers about index {idx}, the last one is {last}")
+                write!(f, "reply refers to index {idx}, beyond the last log index {last}")
             }
-            Self::Committed { idx } => write!(f, "contradicts the committed entry {idx}"),
-            Self::Membership => f.write_str("members that cannot be"),
-            Self::Map { idx } => write!(f, "no map of this cluster at index {idx}"),
-            Self::Reader { reader } => write!(f, "reads in the name of {reader}"),
+            Self::Committed { idx } => write!(f, "contradicts committed entry {idx}"),
+            Self::Membership => f.write_str("invalid membership in snapshot"),
+            Self::Map { idx } => write!(f, "snapshot at index {idx} is not a valid map of this cluster"),
+            Self::Reader { reader } => write!(f, "wrong reader id {reader}"),
         }
     }
 }

@@ -180,25 +180,26 @@ impl fmt::Display for DiskError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "at byte {}: ", self.offset)?;
         match self.fault {
-            Fault::NotALog => f.write_str("this is no metadata log")?,
+            Fault::NotALog => f.write_str("not a metadata log file")?,
             Fault::Version { found } => {
                 write!(
                     f,
-                    "format version {found}, while this program knows {VERSION_MIN} to {VERSION}"
+                    "unsupported format version {found} (this build supports {VERSION_MIN} to \
+                     {VERSION})"
                 )?;
             }
-            Fault::RaftId { found } => write!(f, "the log of voter {found}")?,
-            Fault::Cluster { found } => write!(f, "the log of cluster {:032x}", found.0)?,
-            Fault::Damaged => f.write_str("damaged, and valid records follow")?,
+            Fault::RaftId { found } => write!(f, "the log belongs to another voter ({found})")?,
+            Fault::Cluster { found } => write!(f, "the log belongs to another cluster ({:032x})", found.0)?,
+            Fault::Damaged => f.write_str("corrupt record followed by valid records")?,
             Fault::Malformed(cause) => write!(f, "{cause}")?,
             Fault::Incoherent { what } => write!(f, "{what}")?,
             Fault::CommitLost { last, commit } => {
-                write!(f, "the log ends at {last}, but {commit} is committed")?;
+                write!(f, "the log is truncated at index {last}, but index {commit} is committed")?;
             }
         }
         f.write_str(
-            "; this voter cannot continue from it. Restore the file, or move it away to come back as \
-             a new voter",
+            "; this voter cannot use the file: restore it, or move it away to rejoin as a new \
+             voter",
         )
     }
 }
@@ -231,8 +232,8 @@ pub(super) fn frame(payload: &impl Encode, out: &mut Vec<u8>) {
     out.extend_from_slice(&[0; FRAME_HEAD_LEN - MARK.len()]);
     payload.encode(out);
     let len = out.len() - start - FRAME_HEAD_LEN;
-    assert!(len <= FRAME_LEN_MAX, "what is uncommitted is bounded");
-    let len = u32::try_from(len).expect("a frame's bound fits").to_le_bytes();
+    assert!(len <= FRAME_LEN_MAX, "the limit on uncommitted entries bounds the frame size");
+    let len = u32::try_from(len).expect("frame length fits in u32").to_le_bytes();
     let crc = crc32c::crc32c_append(crc32c::crc32c(&len), &out[start + FRAME_HEAD_LEN..]);
     out[start + 4..start + 8].copy_from_slice(&len);
     out[start + 8..start + FRAME_HEAD_LEN].copy_from_slice(&crc.to_le_bytes());
@@ -304,7 +305,7 @@ pub fn recover(bytes: &[u8], expected: Expected) -> Result<Recovered, DiskError>
 
 fn check_header(header: &Header, expected: Expected) -> Result<(), Fault> {
     if header.raft_id.0 == 0 {
-        return Err(Fault::Incoherent { what: "0 is no voter" });
+        return Err(Fault::Incoherent { what: "invalid voter id 0" });
     }
     if expected.raft_id.is_some_and(|id| id != header.raft_id) {
         return Err(Fault::RaftId { found: header.raft_id });
@@ -328,16 +329,16 @@ fn last_of(saved: &Saved) -> u64 {
 fn begin(header: &Header, mut first: Saved) -> Result<(Saved, Option<Arc<Map>>), Fault> {
     let mut begun = None;
     if let Some(map) = &first.map {
-        let what = "no map at the beginning";
+        let what = "invalid initial map";
         let decoded = map_of(map).ok_or(Fault::Incoherent { what })?;
         if decoded.cluster != header.cluster {
             return Err(Fault::Cluster { found: decoded.cluster });
         }
         if !map.membership.is_coherent() || map.term == 0 {
-            return Err(Fault::Incoherent { what: "members that cannot be" });
+            return Err(Fault::Incoherent { what: "invalid membership or term in the initial map" });
         }
         if first.hard.commit < map.idx {
-            return Err(Fault::Incoherent { what: "a map of what is not committed" });
+            return Err(Fault::Incoherent { what: "the initial map is beyond the commit index" });
         }
         begun = Some(Arc::new(decoded));
     }
@@ -354,34 +355,34 @@ fn begin(header: &Header, mut first: Saved) -> Result<(Saved, Option<Arc<Map>>),
 fn add(saved: &mut Saved, next: Saved) -> Result<(), Fault> {
     let incoherent = |what| Err(Fault::Incoherent { what });
     if next.map.is_some() {
-        return incoherent("a map in the middle");
+        return incoherent("unexpected map after the first record");
     }
     let has_changed_vote = next.hard.term == saved.hard.term
         && saved.hard.vote != RaftId(0)
         && next.hard.vote != saved.hard.vote;
     let is_older = next.hard.term < saved.hard.term || next.hard.commit < saved.hard.commit;
     if is_older || has_changed_vote {
-        return incoherent("a promise is taken back");
+        return incoherent("the term or commit index decreased, or the vote changed");
     }
     if next.hard.term > NUMBER_MAX {
-        return incoherent("a term that no election reaches");
+        return incoherent("term is out of range");
     }
     if saved.map.is_none() && !next.entries.is_empty() {
-        return incoherent("entries without a map before them");
+        return incoherent("log entries without an initial map");
     }
     for entry in next.entries {
         if entry.idx <= saved.hard.commit {
-            return incoherent("what is committed is replaced");
+            return incoherent("a committed entry is overwritten");
         }
         while saved.entries.last().is_some_and(|last| last.idx >= entry.idx) {
             saved.entries.pop();
         }
         let term = saved.entries.last().map_or_else(|| base_of(saved).1, |last| last.term);
         if last_of(saved).checked_add(1) != Some(entry.idx) {
-            return incoherent("a hole in the log");
+            return incoherent("gap in the log");
         }
         if entry.term < term || entry.term > next.hard.term {
-            return incoherent("an entry of another term");
+            return incoherent("an entry has an invalid term");
         }
         check_entry(&entry).map_err(Fault::Malformed)?;
         saved.entries.push(entry);
