@@ -1,4 +1,4 @@
-//! One connection of a client, over HTTP or RESP, that reads and writes numbers.
+//! A minimal client connection that reads and writes integer values over HTTP or RESP.
 
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
@@ -6,48 +6,48 @@ use std::time::Duration;
 
 use crate::history::ABSENT;
 
-/// A node has no longer to accept a connection.
+/// Timeout for connecting to a node.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
-/// A node has no longer to answer; it promises to do so within five seconds.
+/// Timeout for a reply. A node guarantees a reply within five seconds.
 const ANSWER_MAX: Duration = Duration::from_secs(6);
 
-/// Where clients reach a node.
+/// The client-facing addresses of a node.
 #[derive(Clone, Copy, Debug)]
 pub struct ListenAddresses {
-    /// For HTTP.
+    /// The HTTP address.
     pub http: SocketAddr,
-    /// For RESP, as one server.
+    /// The RESP address (single-server mode).
     pub resp: SocketAddr,
 }
 
-/// What a client speaks.
+/// The protocol that a client uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// HTTP/1.1.
     Http,
-    /// That of Redis.
+    /// RESP, the Redis protocol.
     Resp,
 }
 
-/// A request.
+/// A request on one key.
 #[derive(Clone, Copy, Debug)]
 pub enum Request {
-    /// Reads a key.
+    /// Reads the key.
     Get,
-    /// Writes a number.
+    /// Writes an integer to the key.
     Set(u64),
 }
 
-/// What a node says.
+/// A node's reply, classified by outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The number that was read, [`ABSENT`] for none, or that was written.
+    /// The value that was read or written. A missing key reads as [`ABSENT`].
     Done(u64),
-    /// It was certainly not executed.
+    /// The request was definitely not executed.
     NotDone,
-    /// It may have been executed.
+    /// The request may or may not have been executed.
     InDoubt,
-    /// Nothing that a node is to say.
+    /// A reply that a correct node never sends, with its text.
     Strange(String),
 }
 
@@ -56,7 +56,7 @@ pub enum Answer {
 pub struct Connection {
     stream: BufReader<TcpStream>,
     protocol: Protocol,
-    /// Whether the node has said that this answer was its last.
+    /// Whether the node announced that it closes the connection after the last reply.
     is_closing: bool,
 }
 
@@ -65,7 +65,7 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// When it does not accept in time.
+    /// Fails if the connection is refused or times out.
     pub fn open(doors: ListenAddresses, protocol: Protocol) -> io::Result<Self> {
         let address = if protocol == Protocol::Http { doors.http } else { doors.resp };
         let stream = TcpStream::connect_timeout(&address, CONNECT_MAX)?;
@@ -74,7 +74,7 @@ impl Connection {
         Ok(Self { stream: BufReader::new(stream), protocol, is_closing: false })
     }
 
-    /// Whether another request may be sent.
+    /// Returns whether the connection can carry another request.
     #[must_use]
     pub fn is_open(&self) -> bool {
         !self.is_closing
@@ -84,7 +84,7 @@ impl Connection {
     ///
     /// # Errors
     ///
-    /// When the connection has ended; some of it may have arrived.
+    /// Fails if the connection is closed. The node may still have received part of the request.
     pub fn send(&mut self, key: &str, request: Request) -> io::Result<()> {
         let number = if let Request::Set(number) = request { number } else { ABSENT }.to_string();
         let (key_len, len) = (key.len(), number.len());
@@ -105,11 +105,11 @@ impl Connection {
         self.stream.get_mut().write_all(bytes.as_bytes())
     }
 
-    /// Reads the answer to `request`.
+    /// Reads the reply to `request`.
     ///
     /// # Errors
     ///
-    /// When the connection ends before it, or it does not come in time.
+    /// Fails if the connection closes or times out before the reply is complete.
     pub fn receive(&mut self, request: Request) -> io::Result<Answer> {
         let (verdict, body) = match self.protocol {
             Protocol::Http => self.http_answer()?,
@@ -188,7 +188,7 @@ impl Connection {
     }
 }
 
-/// What an answer says, whatever was asked.
+/// The class of a reply, independent of the request type.
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
     Done,

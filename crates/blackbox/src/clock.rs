@@ -1,27 +1,27 @@
-//! The one place that reads the clock and waits.
+//! The only module in this crate that reads the clock or sleeps.
 
 use std::time::{Duration, Instant};
 
-/// Measures time from when it was made; all who have a copy agree.
+/// A monotonic clock that measures time since its creation. Copies share the same origin.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock(Instant);
 
 impl Clock {
-    /// Begins at zero.
+    /// Starts a clock at zero.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "real processes live in real time")]
     pub fn start() -> Self {
         Self(Instant::now())
     }
 
-    /// Time since the start.
+    /// Returns the time since the clock started.
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "real processes live in real time")]
     pub fn now(self) -> Duration {
         self.0.elapsed()
     }
 
-    /// Lets `duration` pass.
+    /// Sleeps for `duration`.
     pub fn wait(self, duration: Duration) {
         let end = self.now() + duration;
         while let Some(left) = end.checked_sub(self.now()).filter(|left| !left.is_zero()) {
@@ -29,7 +29,8 @@ impl Clock {
         }
     }
 
-    /// Looks every few milliseconds until `look` finds something; `None` when `within` has passed.
+    /// Calls `look` every few milliseconds until it returns a value. Returns `None` if `within`
+    /// elapses first.
     pub fn wait_for<T>(self, within: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
         let end = self.now() + within;
         loop {

@@ -1,4 +1,6 @@
-//! Nodes as processes: started, killed, frozen, cut off, and started again at the same addresses, to join the others.
+//! Runs a cluster of node processes that can be killed, frozen, partitioned and restarted.
+//!
+//! A restarted node keeps its addresses and rejoins the other nodes.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -16,19 +18,19 @@ use crate::client::ListenAddresses;
 use crate::clock::Clock;
 use crate::network::Network;
 
-/// The slots of a cluster.
+/// Number of slots in a cluster.
 pub const SLOTS: u64 = 16_384;
-/// From so many nodes on five decide, else three.
+/// Smallest cluster size that has five voters. Smaller clusters have three.
 const FIVE_DECIDE_FROM: usize = 7;
-/// How long a node may take until it serves, and the cluster until it is whole.
+/// Timeout for a node to start serving, and for the cluster to become healthy.
 pub(crate) const HEAL_MAX: Duration = Duration::from_secs(60);
-/// How long a node may take to say what it knows.
+/// Timeout for an administrative HTTP request.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// The clusters that this process has started.
+/// Number of clusters that this process has started. Makes directory names unique.
 static TRIALS: AtomicU32 = AtomicU32::new(0);
 
-/// A node that runs, or has run.
+/// A node process, running or exited.
 #[derive(Debug)]
 struct Node {
     process: Child,
@@ -36,27 +38,27 @@ struct Node {
     peer: SocketAddr,
 }
 
-/// What a key is to a node.
+/// A node's role for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It answers for the key.
+    /// The node is the key's primary.
     Primary,
-    /// It has a copy.
+    /// The node holds a backup replica.
     Backup,
-    /// It has nothing of it.
+    /// The node holds no replica.
     Other,
 }
 
-/// The nodes; they are killed with this value.
+/// A cluster of node processes. Dropping it kills them.
 #[derive(Debug)]
 pub struct Cluster {
     program: String,
-    /// What each node has for entries, and one that is added has as much as the last.
+    /// The `--memory` value of each node. Nodes added later use the last value.
     memory: Vec<&'static str>,
     clock: Clock,
     network: Option<Network>,
     nodes: Vec<Node>,
-    /// Holds the nodes' secret, and what each said.
+    /// Temporary directory with the cluster secret and each node's log.
     folder: PathBuf,
 }
 
@@ -71,12 +73,14 @@ impl Drop for Cluster {
 }
 
 impl Cluster {
-    /// Starts a node of `program` for each of `memory`, three at least: what it has for entries, as `--memory` has it. They are on hosts of their own if
-    /// there is a network. Waits until the cluster is whole.
+    /// Starts one node of `program` per element of `memory` and waits until the cluster is healthy.
+    ///
+    /// `memory` holds at least three `--memory` values. With a `network`, each node runs on its own
+    /// host.
     ///
     /// # Errors
     ///
-    /// When a node does not start; with what it said.
+    /// Fails if a node does not start. The error includes the node's log.
     pub fn start(
         program: &str,
         network: Option<Network>,
@@ -104,7 +108,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Starts a node at these addresses, and waits until it serves.
+    /// Starts a node at the given addresses and waits until it serves.
     fn launch(
         &self,
         number: usize,
@@ -150,23 +154,23 @@ impl Cluster {
         Ok(Node { process, doors, peer })
     }
 
-    /// Where clients reach the nodes.
+    /// Returns the client addresses of every node.
     #[must_use]
     pub fn doors(&self) -> Vec<ListenAddresses> {
         self.nodes.iter().map(|node| node.doors).collect()
     }
 
-    /// The nodes' processes.
+    /// Returns the process id of every node.
     #[must_use]
     pub fn pids(&self) -> Vec<u32> {
         self.nodes.iter().map(|node| node.process.id()).collect()
     }
 
-    /// The hosts' network.
+    /// Returns the virtual network that connects the nodes.
     ///
     /// # Errors
     ///
-    /// When all nodes are on this host.
+    /// Fails if the cluster was started without one.
     pub fn network(&self) -> anyhow::Result<&Network> {
         self.network.as_ref().context("links are cut between hosts only")
     }
@@ -175,17 +179,17 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// When it has ended.
+    /// Fails if the process has exited.
     pub fn signal(&self, number: usize, signal: Signal) -> anyhow::Result<()> {
         let pid = i32::try_from(self.nodes[number].process.id())?;
         Ok(kill_process(Pid::from_raw(pid).context("a process")?, signal)?)
     }
 
-    /// Starts a node again that has ended, at its old addresses and told to join the others, until it serves.
+    /// Restarts an exited node at its previous addresses, retrying until it joins and serves.
     ///
     /// # Errors
     ///
-    /// When it does not for a minute.
+    /// Fails if the node does not serve within a minute.
     pub fn restart(&mut self, number: usize) -> anyhow::Result<()> {
         let node = &mut self.nodes[number];
         node.process.wait()?;
@@ -198,11 +202,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// What a node is to a key, as another one says.
+    /// Returns a node's role for `key`, as reported by the next node.
     ///
     /// # Errors
     ///
-    /// When that one does not answer.
+    /// Fails if the next node does not respond.
     pub fn role(&self, number: usize, key: &str) -> anyhow::Result<Role> {
         let name = Value::from(format!("n{number}"));
         let asked = (number + 1) % self.nodes.len();
@@ -217,12 +221,15 @@ impl Cluster {
         })
     }
 
-    /// Waits until all nodes live, those that are to vote do, and every slot has its two copies, fairly shared. All nodes have to
-    /// say so of the same map: one that was out of contact takes an old one for the last. Who votes is told by those who do.
+    /// Waits until the cluster is healthy: all nodes are alive, the voter set is complete, and
+    /// every slot has two replicas, evenly distributed.
+    ///
+    /// All nodes must report the same map index, because a node that was out of contact may still
+    /// report an old map. The voter set is read from the voters only.
     ///
     /// # Errors
     ///
-    /// When that takes more than a minute; with what the cluster says of itself.
+    /// Fails after a minute. The error includes each node's last report.
     pub fn await_whole(&self) -> anyhow::Result<()> {
         let mut last = Vec::new();
         let whole = self.clock.wait_for(HEAL_MAX, || {
@@ -237,7 +244,7 @@ impl Cluster {
         whole.ok_or_else(|| anyhow!("the cluster does not heal: {last:#?}"))
     }
 
-    /// Whether as many nodes vote as should, and all of them know it.
+    /// Returns whether the voter set has the expected size and every voter reports it.
     fn has_voters(&self, answers: &[Value]) -> bool {
         let wanted = if self.nodes.len() < FIVE_DECIDE_FROM { 3 } else { 5 };
         let told = answers.iter().map(|cluster| &cluster["metadata"]);
@@ -261,11 +268,11 @@ impl Cluster {
             && sum("copies") == 2 * SLOTS
     }
 
-    /// Starts a node that takes no data yet; where other nodes reach it.
+    /// Starts a standby node and returns its peer address.
     ///
     /// # Errors
     ///
-    /// When it does not start.
+    /// Fails if the node does not start.
     pub fn add_standby(&mut self) -> anyhow::Result<SocketAddr> {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         let doors = ListenAddresses { http: any, resp: any };
@@ -275,11 +282,11 @@ impl Cluster {
         Ok(peer)
     }
 
-    /// Waits until a node that was removed has ended, which must be the last one.
+    /// Waits for a removed node to exit. It must be the last node of the cluster.
     ///
     /// # Errors
     ///
-    /// When it does not for a minute.
+    /// Fails if the node does not exit within a minute.
     pub fn await_end(&mut self, number: usize) -> anyhow::Result<()> {
         let process = &mut self.nodes[number].process;
         let ended = self.clock.wait_for(HEAL_MAX, || process.try_wait().ok().flatten());
@@ -288,20 +295,22 @@ impl Cluster {
         Ok(())
     }
 
-    /// The index of the map of the first node.
+    /// Returns the first node's map index.
     ///
     /// # Errors
     ///
-    /// When it does not answer.
+    /// Fails if the node does not respond.
     pub fn map_idx(&self) -> anyhow::Result<u64> {
         self.get(0, "/v1/cluster?slots=false")?["index"].as_u64().context("a map has an index")
     }
 
-    /// How many slots the events since a map tell something of: `filled` (a copy was made), `hand-over` or `failover`.
+    /// Returns the number of slots in all events of kind `what` since map index `idx`.
+    ///
+    /// The kinds are `filled` (a replica was synced), `hand-over` and `failover`.
     ///
     /// # Errors
     ///
-    /// When the first node does not tell its events.
+    /// Fails if the first node's event stream cannot be read.
     pub fn slots_since(&self, idx: u64, what: &str) -> anyhow::Result<u64> {
         let last = self.map_idx()?;
         if last == idx {
@@ -328,11 +337,11 @@ impl Cluster {
         Err(anyhow!("the events end"))
     }
 
-    /// What the command line prints that is told to ask the first node.
+    /// Runs a `ringhold` subcommand against the first node and returns its standard output.
     ///
     /// # Errors
     ///
-    /// When it fails; with what it said.
+    /// Fails if the command fails. The error includes its standard error.
     pub fn command(&self, words: &[&str]) -> anyhow::Result<String> {
         let endpoint = format!("http://{}", self.nodes[0].doors.http);
         let mut command = Command::new(&self.program);
@@ -343,16 +352,16 @@ impl Cluster {
         Ok(String::from_utf8(output.stdout)?)
     }
 
-    /// What a node answers at `path`.
+    /// Sends `GET path` to a node and returns the JSON response.
     fn get(&self, number: usize, path: &str) -> anyhow::Result<Value> {
         self.ask(number, &format!("GET {path}"), "")
     }
 
-    /// What a node answers to a request.
+    /// Sends an HTTP request to a node and returns the JSON response. `line` is `METHOD PATH`.
     ///
     /// # Errors
     ///
-    /// When it does not, or refuses it.
+    /// Fails if the node does not respond, or responds with an error status.
     pub fn ask(&self, number: usize, line: &str, body: &str) -> anyhow::Result<Value> {
         let mut stream = TcpStream::connect_timeout(&self.nodes[number].doors.http, ANSWER_MAX)?;
         stream.set_read_timeout(Some(ANSWER_MAX))?;
@@ -369,7 +378,8 @@ impl Cluster {
     }
 }
 
-/// The addresses that a node says it serves at, once it does.
+/// Parses the client and peer addresses from a node's startup log. Returns `None` until all are
+/// there.
 fn addresses(said: &str) -> Option<(ListenAddresses, SocketAddr)> {
     let after = |word: &str| {
         let mut lines = said.lines().filter_map(|line| line.trim().strip_prefix(word));

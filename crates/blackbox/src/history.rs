@@ -1,36 +1,41 @@
-//! Whether what the clients of one key saw is linearizable.
+//! Checks that the history of one key is linearizable.
 //!
-//! Every written value is written once, so each read names its write. Then a history is linearizable exactly if its *zones* are in
-//! order (Gibbons and Korach, "Testing Shared Memories", 1997, section 4). The zone of a value lies between the first end and the
-//! last start among its write and its reads. If the end comes first, the value was certainly there for all of that time: two such
-//! zones do not overlap. Else the value may have been there for one instant of the zone: it must not lie within another's time.
+//! Each value is written only once, so every read identifies its write. Such a history is
+//! linearizable if and only if its *zones* do not conflict (Gibbons and Korach, "Testing Shared
+//! Memories", 1997, section 4).
+//!
+//! The zone of a value is the interval between the earliest end and the latest start among its
+//! write and its reads. If that end precedes that start (a forward zone), the key held the value
+//! for the whole interval, so two forward zones must not overlap. Otherwise (a backward zone) the
+//! key held the value at some instant of the interval, so the zone must not lie within a forward
+//! zone.
 
 use std::fmt;
 use std::time::Duration;
 
-/// The value of a key that does not exist.
+/// The value that represents a missing key.
 pub const ABSENT: u64 = 0;
 
-/// What an operation did.
+/// The type of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
-    /// It wrote a value that no other operation writes.
+    /// A write of a value that no other operation writes.
     Write,
-    /// It read a value.
+    /// A read.
     Read,
 }
 
-/// An operation as its client saw it.
+/// An operation as observed by its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Operation {
     /// Read or write.
     pub kind: Kind,
-    /// What was read or written.
+    /// The value that was read or written.
     pub value: u64,
-    /// When the client began to send it.
+    /// Time at which the client started to send the request.
     pub start: Duration,
-    /// When the client had the answer; `None` for a write that may take effect at any time, or never. Reads without an
-    /// answer are in no history.
+    /// Time at which the client received the reply. `None` marks an in-doubt write, which may take
+    /// effect at any later time or never. Reads without a reply are left out of the history.
     pub end: Option<Duration>,
 }
 
@@ -40,12 +45,12 @@ impl Operation {
     }
 }
 
-/// Operations that no single value in one place can explain.
+/// A set of operations that violates linearizability.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
-    /// What is wrong with them.
+    /// Description of the violation.
     pub what: &'static str,
-    /// All operations on the values concerned.
+    /// All operations on the values involved.
     pub operations: Vec<Operation>,
 }
 
@@ -61,17 +66,17 @@ impl fmt::Display for Anomaly {
 
 impl std::error::Error for Anomaly {}
 
-/// When a value was there.
+/// The zone of one value, as defined in the module documentation.
 #[derive(Clone, Copy, Debug)]
 struct Zone {
     value: u64,
-    /// The first end of its operations.
+    /// Earliest end time among the value's operations.
     end: Duration,
-    /// The last start of its operations.
+    /// Latest start time among the value's operations.
     start: Duration,
 }
 
-/// All that is known of one key.
+/// The recorded history of one key.
 #[derive(Clone, Debug)]
 pub struct Register {
     operations: Vec<Operation>,
@@ -86,16 +91,16 @@ impl Default for Register {
 }
 
 impl Register {
-    /// Adds what a client saw, in any order.
+    /// Adds operations to the history, in any order.
     pub fn extend(&mut self, operations: impl IntoIterator<Item = Operation>) {
         self.operations.extend(operations);
     }
 
-    /// Checks all operations.
+    /// Checks the history for linearizability.
     ///
     /// # Errors
     ///
-    /// Those that contradict each other, when the history is not linearizable.
+    /// Returns the conflicting operations if the history is not linearizable.
     pub fn check(&mut self) -> Result<(), Anomaly> {
         self.operations.sort_unstable_by_key(|it| (it.value, it.kind, it.start));
         let (mut lasting, mut brief) = (Vec::new(), Vec::new());
@@ -119,8 +124,8 @@ impl Register {
         Ok(())
     }
 
-    /// Forgets all that can be seen no more, after `last` was read while nobody wrote: what remains is that value, and writes that
-    /// may still take effect.
+    /// Prunes the history after `last` was read with no write in progress. Keeps the operations on
+    /// `last`, and the in-doubt writes that may still take effect.
     pub fn settle(&mut self, last: u64) {
         self.operations.sort_unstable_by_key(|it| (it.value, it.kind, it.start));
         let chunks = self.operations.chunk_by(|one, other| one.value == other.value);
@@ -136,7 +141,8 @@ impl Register {
     }
 }
 
-/// The zone of the operations on one value, the write first; `None` if it need not have been there at all.
+/// Computes the zone of the operations on one value, which must be sorted with the write first.
+/// Returns `None` for an in-doubt write that no read observed.
 fn zone(operations: &[Operation]) -> Result<Option<Zone>, Anomaly> {
     let anomaly = |what| Anomaly { what, operations: operations.to_vec() };
     let first = operations[0];

@@ -1,10 +1,11 @@
-//! A cluster of real processes under faults, judged by what its clients see.
+//! Black-box fault testing: runs real node processes and checks what clients observe.
 //!
-//! [`trial::Trial`] has clients read and write through all nodes while one of them is killed, frozen or cut off. Each key is a
-//! register: [`history`] tells whether what all its clients saw can have come from one value in one place.
+//! [`trial::Trial`] runs clients that read and write through all nodes while one node is killed,
+//! frozen or partitioned. Each key is treated as a register, and [`history`] checks that its
+//! history is linearizable.
 //!
-//! It knows nothing of the product but the command line and the bytes that clients exchange: a mistake in the product's own code
-//! cannot hide itself here.
+//! This crate uses only the command line and the client protocols. It shares no code with the
+//! server, so a server bug cannot also hide in the checker.
 
 pub mod client;
 pub mod clock;

@@ -1,6 +1,7 @@
-//! Clients that read and write every key while something happens to the nodes.
+//! Clients that read and write every key during a fault or a cluster change.
 //!
-//! Each key has two, which write new numbers and read them back through the next node, without a pause.
+//! Each key has two clients. Each continuously writes a new number through one node and then reads
+//! the key through the next.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{Builder, ScopedJoinHandle};
@@ -12,43 +13,44 @@ use crate::client::{Answer, Connection, ListenAddresses, Protocol, Request};
 use crate::clock::Clock;
 use crate::history::{Kind, Operation};
 
-/// Between two tries after a refusal.
+/// Delay before the next request after a rejection.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// What a key is called.
+/// Returns the name of key number `key`.
 pub(crate) fn name_of(key: usize) -> String {
     format!("key{key}")
 }
 
-/// Who works with what.
+/// The configuration of a client workload.
 #[derive(Clone, Debug)]
 pub(crate) struct Load<'a> {
     pub(crate) keys: usize,
     pub(crate) doors: Vec<ListenAddresses>,
-    /// One client of each key does not ask this node, so that its waiting is not for a node that is gone.
+    /// A node that one client of each key never contacts. That client's stalls then measure the
+    /// cluster's recovery, not timeouts on the failed node.
     pub(crate) avoided: Option<usize>,
-    /// What the two clients of a key speak.
+    /// The protocols of the two clients of a key.
     pub(crate) protocols: [Protocol; 2],
     pub(crate) clock: Clock,
-    /// The last number that was written.
+    /// The most recently written number, shared by all clients to keep values unique.
     pub(crate) numbers: &'a AtomicU64,
 }
 
-/// What a client did and saw.
+/// The operations and failures that one client recorded.
 #[derive(Debug)]
 pub(crate) struct Log {
     pub(crate) key: usize,
-    /// Whether it does not ask the node that is to be avoided.
+    /// Whether this is the client that skips [`Load::avoided`].
     pub(crate) avoids: bool,
-    /// Requests answered as not executed.
+    /// Number of requests rejected as not executed.
     pub(crate) refused: u64,
-    /// Reads without an answer.
+    /// Number of reads that got no reply.
     pub(crate) unanswered: u64,
     pub(crate) operations: Vec<Operation>,
 }
 
 impl Log {
-    /// When writes were acknowledged, and for how long none had been.
+    /// Returns the time of each acknowledged write and the gap since the previous one.
     pub(crate) fn waits(&self) -> impl Iterator<Item = (Duration, Duration)> {
         let writes = self.operations.iter().filter(|it| it.kind == Kind::Write);
         let mut last = None;
@@ -59,16 +61,17 @@ impl Log {
     }
 }
 
-/// What is known while clients work.
+/// State shared between the running clients and the thread that injects the fault.
 #[derive(Debug)]
 pub(crate) struct Board {
-    /// For each key when the last acknowledged write of the client that avoids a node was sent, in microseconds.
+    /// Per key, the send time in microseconds of the last acknowledged write by the client that
+    /// avoids a node.
     written: Vec<AtomicU64>,
     is_over: AtomicBool,
 }
 
 impl Board {
-    /// A key that has not been written since.
+    /// Returns a key that has no acknowledged write sent after `time`.
     pub(crate) fn unwritten_since(&self, time: Duration) -> Option<usize> {
         let sent = |sent: &AtomicU64| Duration::from_micros(sent.load(Ordering::Relaxed));
         self.written.iter().position(|last| sent(last) <= time)
@@ -76,7 +79,7 @@ impl Board {
 }
 
 impl Load<'_> {
-    /// Has the clients work while `act` does something: what that gave, and what they saw.
+    /// Runs the clients while `act` runs. Returns the result of `act` and the clients' logs.
     pub(crate) fn during<T>(&self, act: impl FnOnce(&Board) -> T) -> anyhow::Result<(T, Vec<Log>)> {
         let written = (0..self.keys).map(|_| AtomicU64::new(0)).collect();
         let board = Board { written, is_over: AtomicBool::new(false) };
@@ -118,7 +121,7 @@ struct Client<'a> {
     board: &'a Board,
     protocol: Protocol,
     doors: Vec<ListenAddresses>,
-    /// One to each door.
+    /// One connection per node, opened on demand.
     connections: Vec<Option<Connection>>,
     log: Log,
 }

@@ -1,21 +1,23 @@
-//! Hosts of their own for nodes, whose links can be cut one way or both.
+//! A virtual network with one host per node, whose links can be cut in one or both directions.
 //!
-//! Each host is a network namespace on a common bridge, which has one of its own, so that no packet filter of this machine is in the
-//! way. The clients are outside, and reach every node whatever the nodes do not hear of each other. It takes root, `ip` and `nft`.
+//! Each host is a network namespace attached to a shared bridge. The bridge has its own namespace,
+//! so the machine's packet filters do not interfere. Clients stay outside and can reach every node
+//! while traffic between nodes is filtered. Requires root, `ip` and `nft`.
 
 use std::net::Ipv4Addr;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-/// What a packet filter of a host drops: everything from the addresses in `unheard`.
+/// The nftables rules of each host: drop all packets from the addresses in the set `unheard`.
 const FILTER: &str = "add table ip cut; add set ip cut unheard { type ipv4_addr; }; \
     add chain ip cut input { type filter hook input priority 0; }; add rule ip cut input ip saddr @unheard drop";
 
-/// The hosts; they go with this value.
+/// A set of virtual hosts. Dropping it deletes them.
 #[derive(Debug)]
 pub struct Network {
-    /// The namespace of the bridge, and the clients' link to it; the names of all else begin with it.
+    /// Name of the bridge's namespace and of the clients' link to it. Also the prefix of the host
+    /// namespaces.
     name: String,
     hosts: Vec<Ipv4Addr>,
 }
@@ -25,19 +27,19 @@ impl Drop for Network {
         for host in 0..self.hosts.len() {
             drop(run("ip", &["netns", "del", &self.space(host)]));
         }
-        // The links go with it.
+        // Deleting the namespace also deletes its links.
         drop(run("ip", &["netns", "del", &self.name]));
     }
 }
 
 impl Network {
-    /// Makes `count` hosts.
+    /// Creates a network of `count` hosts.
     ///
     /// # Errors
     ///
-    /// Without the right to do so, or the programs.
+    /// Fails without the required privileges or programs.
     pub fn start(count: u8) -> anyhow::Result<Self> {
-        // Two of them can be there at a time: names and addresses are the process' own.
+        // Derive names and addresses from the process id, so that concurrent runs do not collide.
         let [_, _, high, low] = std::process::id().to_be_bytes();
         let name = format!("rh{}", std::process::id());
         let address = |host| Ipv4Addr::new(10, 64 | (high & 63), low, host);
@@ -70,23 +72,24 @@ impl Network {
         run("ip", &["netns", "exec", &space, "nft", FILTER])
     }
 
-    /// The network namespace of a host.
+    /// Returns the name of a host's network namespace.
     fn space(&self, host: usize) -> String {
         format!("{}n{host}", self.name)
     }
 
-    /// The bridge's end of a host's cable.
+    /// Returns the name of the bridge-side end of a host's veth pair.
     fn link(host: usize) -> String {
         format!("host{host}")
     }
 
-    /// The address of a host.
+    /// Returns a host's IP address.
     #[must_use]
     pub fn address(&self, host: usize) -> Ipv4Addr {
         self.hosts[host]
     }
 
-    /// A command that runs `program` on a host; its process is the program's.
+    /// Returns a command that runs `program` on a host. The spawned process becomes `program`
+    /// itself, so signals reach it.
     #[must_use]
     pub fn command(&self, host: usize, program: &str) -> Command {
         let mut command = Command::new("ip");
@@ -94,31 +97,31 @@ impl Network {
         command
     }
 
-    /// Has `hearer` hear nothing more from `speaker`.
+    /// Drops all packets from host `speaker` to host `hearer`.
     ///
     /// # Errors
     ///
-    /// When the filter cannot be changed.
+    /// Fails if the packet filter cannot be changed.
     pub fn deafen(&self, hearer: usize, speaker: usize) -> anyhow::Result<()> {
         let element = format!("add element ip cut unheard {{ {} }}", self.hosts[speaker]);
         run("ip", &["netns", "exec", &self.space(hearer), "nft", &element])
     }
 
-    /// Takes a host's cable away, or gives it back.
+    /// Takes a host's link down or brings it up.
     ///
     /// # Errors
     ///
-    /// When the link cannot be changed.
+    /// Fails if the link cannot be changed.
     pub fn set_link(&self, host: usize, state: Link) -> anyhow::Result<()> {
         let state = if state == Link::Up { "up" } else { "down" };
         run("ip", &["-n", &self.name, "link", "set", &Self::link(host), state])
     }
 
-    /// Has everybody hear everybody again.
+    /// Clears all packet filters and brings every link up.
     ///
     /// # Errors
     ///
-    /// When a filter or link cannot be changed.
+    /// Fails if a filter or link cannot be changed.
     pub fn heal(&self) -> anyhow::Result<()> {
         for host in 0..self.hosts.len() {
             run("ip", &["netns", "exec", &self.space(host), "nft", "flush set ip cut unheard"])?;
@@ -128,12 +131,12 @@ impl Network {
     }
 }
 
-/// The state of a host's cable.
+/// The state of a host's link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Link {
-    /// It carries.
+    /// The link carries traffic.
     Up,
-    /// Nothing gets through.
+    /// The link carries no traffic.
     Down,
 }
 

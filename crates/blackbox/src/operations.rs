@@ -1,4 +1,4 @@
-//! What an operator does with a running cluster, while clients work that a planned change must not disturb.
+//! Planned cluster changes under client load, which they must not disrupt.
 
 use std::time::Duration;
 
@@ -12,74 +12,75 @@ use crate::cluster::{Cluster, HEAL_MAX, SLOTS};
 use crate::load::{Load, Log};
 use crate::trial::Trial;
 
-/// An operation is waited for so long: it may have been told to be slow.
+/// Timeout for a cluster operation. It is long because the transfer rate may be throttled.
 const OPERATION_MAX: Duration = HEAL_MAX.saturating_mul(5);
-/// Between two questions for its state, each of which is a connection that the node has to serve.
+/// Interval between polls of an operation. Each poll costs the node a new connection.
 const ASK_PERIOD: Duration = Duration::from_millis(100);
-/// A fourth of all copies: what the fourth node gets, and gives back.
+/// A quarter of all replicas: the number that moves when a fourth node is added or removed.
 pub const COPIES_MIN: u64 = 2 * SLOTS / 4;
-/// Entries that are there when slots move, as batches and operations of each: 20 MB with those below.
+/// Number of batches, and writes per batch, that preload the cluster: 20 MB in total.
 const BATCHES: usize = 20;
 const BATCH_LEN: usize = 100;
-/// The bytes of each value.
+/// Length of each preloaded value, in bytes.
 const VALUE_LEN: usize = 10_000;
 const VALUE: &str = "v";
-/// Bytes a second with which it takes seconds to move a third of that.
+/// A transfer rate, in bytes per second, at which moving a third of the data takes seconds.
 const SLOW_RATE: u64 = 4 << 20;
-/// Clients work for so long before and after the change.
+/// How long clients run before and after the change.
 const AROUND: Duration = Duration::from_millis(500);
 
-/// A planned change of a cluster of three nodes.
+/// A planned change to a three-node cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A fourth node is added.
+    /// Add a fourth node.
     Add,
-    /// The fourth node is drained, and stays.
+    /// Drain the fourth node and keep it in the cluster.
     Drain,
-    /// It takes data again.
+    /// Undo the drain of the fourth node.
     Undrain,
-    /// It is removed for good.
+    /// Remove the fourth node permanently.
     Remove,
-    /// Each of three nodes is stopped (SIGTERM) and started again, one after another.
+    /// Stop (SIGTERM) and restart each of the three nodes in turn.
     Restart,
 }
 
-/// What came of a change.
+/// The measured effect of a change.
 #[derive(Clone, Copy, Debug)]
 pub struct Outcome {
-    /// Requests answered as they should be.
+    /// Number of requests that succeeded.
     pub answered: u64,
-    /// Requests answered as not executed: they can be sent again.
+    /// Number of requests rejected as not executed, which are safe to retry.
     pub refused: u64,
-    /// Requests in doubt or without an answer.
+    /// Number of requests that were in doubt or got no reply.
     pub failed: u64,
-    /// The longest time in which a key had no write acknowledged.
+    /// Longest gap between acknowledged writes to any key.
     pub longest: Duration,
-    /// How long the change took.
+    /// Duration of the change.
     pub took: Duration,
-    /// Copies of slots that nodes were sent; of a restart nobody knows, for events end with the node that tells them.
+    /// Number of slot replicas transferred. `None` for a restart, because a node's event history is
+    /// lost when it stops.
     pub copies: Option<u64>,
 }
 
-/// What came of a rebalance.
+/// The measured effect of a rebalance.
 #[derive(Clone, Copy, Debug)]
 pub struct Rebalance {
-    /// Copies of slots that it was to move, by what it said beforehand.
+    /// Number of slot replicas that the dry run planned to move.
     pub planned: u64,
-    /// Copies of slots that nodes were sent after that.
+    /// Number of slot replicas transferred after the dry run.
     pub moved: u64,
-    /// Copies of slots that it would still move.
+    /// Number of slot replicas that a second dry run would still move.
     pub left: u64,
-    /// What clients noticed.
+    /// The effect on clients.
     pub outcome: Outcome,
 }
 
 impl Trial {
-    /// Makes a change while clients work over HTTP/1.1, each request sent once.
+    /// Applies a change while clients send HTTP/1.1 requests without retries.
     ///
     /// # Errors
     ///
-    /// When the change is not made, or what clients saw is not linearizable.
+    /// Fails if the change fails or the history is not linearizable.
     pub fn change(&mut self, change: Change) -> anyhow::Result<Outcome> {
         let before = self.cluster.map_idx()?;
         let (mut outcome, ()) = self.while_clients_work(|it, clock| make(it, clock, change))?;
@@ -89,12 +90,15 @@ impl Trial {
         Ok(outcome)
     }
 
-    /// Gives the first of three nodes another weight, and has `ringhold rebalance` carry it through while clients work as in
-    /// [`Trial::change`]. So much data is there that the plan can be read before it is done.
+    /// Changes the weight of the first of three nodes and runs `ringhold rebalance` under the same
+    /// load as [`Trial::change`].
+    ///
+    /// The cluster is preloaded with enough data that the plan can be read before the migration
+    /// finishes.
     ///
     /// # Errors
     ///
-    /// When it is not, an entry is lost, or what clients saw is not linearizable.
+    /// Fails if the rebalance fails, an entry is lost, or the history is not linearizable.
     pub fn rebalance(&mut self, weight: u8) -> anyhow::Result<Rebalance> {
         let rate = format!("{{\"transfer_rate\":{SLOW_RATE}}}");
         operate(&self.cluster, self.clock, "PATCH /v1/cluster", &rate)?;
@@ -120,7 +124,7 @@ impl Trial {
         Ok(Rebalance { planned, moved, left, outcome })
     }
 
-    /// Has clients work before, while and after `act` does something to the cluster.
+    /// Runs the clients before, during and after `act`.
     fn while_clients_work<T>(
         &mut self,
         act: impl FnOnce(&mut Cluster, Clock) -> anyhow::Result<T>,
@@ -189,7 +193,7 @@ fn make(cluster: &mut Cluster, clock: Clock, change: Change) -> anyhow::Result<(
     Ok(())
 }
 
-/// Does one operation on each of many keys, and sees that all succeed.
+/// Runs one operation on every preloaded key, in batches, and checks that all succeed.
 fn batch(cluster: &Cluster, operation: &dyn Fn(String) -> Value) -> anyhow::Result<()> {
     for number in 0..BATCHES {
         let keys = (0..BATCH_LEN).map(|idx| format!("ballast{number}-{idx}"));
@@ -202,11 +206,11 @@ fn batch(cluster: &Cluster, operation: &dyn Fn(String) -> Value) -> anyhow::Resu
     Ok(())
 }
 
-/// Asks the first node for an operation, and waits for its end.
+/// Starts a cluster operation on the first node and waits for it to finish.
 ///
 /// # Errors
 ///
-/// When it is refused, fails, or takes more than a minute.
+/// Fails if the operation is rejected, fails, or takes more than five minutes.
 pub fn operate(cluster: &Cluster, clock: Clock, line: &str, body: &str) -> anyhow::Result<()> {
     let mut operation = cluster.ask(0, line, body)?;
     let id = operation["id"].as_str().context("an operation")?.to_owned();

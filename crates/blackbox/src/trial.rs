@@ -1,7 +1,7 @@
-//! Rounds in each of which one node has a fault, while clients read and write every key.
+//! Fault injection rounds: one node fails per round while clients read and write every key.
 //!
-//! Each key has a client over HTTP and one over RESP. One of them avoids the node that has the fault, so that its waiting is the
-//! cluster's and not a time-out of its own; the other does not.
+//! Each key has one HTTP client and one RESP client. One of the two avoids the faulty node, so its
+//! stalls measure the cluster's recovery instead of its own timeouts. The other uses all nodes.
 
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -16,88 +16,90 @@ use crate::history::{Kind, Operation, Register};
 use crate::load::{Board, Load, Log, name_of};
 use crate::network::{Link, Network};
 
-/// Clients work undisturbed for so long before the fault.
+/// How long clients run before the fault.
 const BEFORE: Duration = Duration::from_millis(500);
-/// They go on for so long after every key was written again.
+/// How long the fault continues after every key has accepted a write again.
 const AFTER: Duration = Duration::from_millis(300);
-/// No key may wait longer for a write.
+/// Maximum time for which a key may be unwritable.
 pub const STALL_MAX: Duration = Duration::from_secs(5);
 
-/// What happens to a node.
+/// A fault to inject into one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// `kill -9`.
     Kill,
-    /// `SIGSTOP` until others have taken over: a process that hangs.
+    /// `SIGSTOP` until the other nodes have taken over. Simulates a hung process.
     Stop,
-    /// `SIGSTOP` for so long, be that before, while or after others take over.
+    /// `SIGSTOP` for a fixed time, which may end before, during or after the failover.
     Pause(Duration),
-    /// Its cable is pulled: a host that vanished.
+    /// The node's link goes down. Simulates a lost host.
     Vanish,
-    /// It and the other nodes do not hear each other; clients reach all.
+    /// The node is cut off from the other nodes in both directions. Clients still reach it.
     Cut,
-    /// It does not hear the other nodes.
+    /// The node receives nothing from the other nodes.
     Deaf,
-    /// The other nodes do not hear it.
+    /// The other nodes receive nothing from the node.
     Mute,
-    /// It and the next node do not hear each other.
+    /// The link between the node and the next node is cut in both directions.
     Link,
 }
 
 impl Fault {
-    /// Whether nodes need hosts of their own for it.
+    /// Returns whether the fault requires a virtual network.
     #[must_use]
     pub fn needs_network(self) -> bool {
         !matches!(self, Self::Kill | Self::Stop | Self::Pause(_))
     }
 
-    /// Whether the node gets requests while it lasts, and answers them then or later.
+    /// Returns whether the node still receives client requests during the fault. It may reply
+    /// later.
     fn is_reachable(self) -> bool {
         !matches!(self, Self::Kill | Self::Vanish)
     }
 }
 
-/// The longest times in which a key had no write acknowledged.
+/// The longest gap between acknowledged writes to one key, in each phase of a round.
 #[derive(Clone, Copy, Debug)]
 pub struct Waits {
-    /// What the node with the fault was to the key.
+    /// The faulty node's role for the key.
     pub role: Role,
     /// Before the fault.
     pub before: Duration,
-    /// Since the fault.
+    /// During the fault.
     pub during: Duration,
-    /// Since it ended.
+    /// After the fault ended.
     pub after: Duration,
 }
 
-/// What clients saw in a round.
+/// The client-side results of one round.
 #[derive(Clone, Debug, Default)]
 pub struct Round {
-    /// For each key.
+    /// The write stalls of each key.
     pub waits: Vec<Waits>,
-    /// Writes acknowledged.
+    /// Number of acknowledged writes.
     pub acked: u64,
-    /// Writes of which nobody can say whether they were executed.
+    /// Number of writes with an unknown outcome.
     pub in_doubt: u64,
-    /// Requests answered as not executed.
+    /// Number of requests rejected as not executed.
     pub refused: u64,
-    /// Reads answered.
+    /// Number of successful reads.
     pub reads: u64,
-    /// Those of them that were sent to the node during its fault, late enough for others to have taken over unless it was a pause.
+    /// Number of successful reads that were sent to the faulty node at the end of the fault. Except
+    /// for a pause, the other nodes had taken over by then.
     pub late_reads: u64,
 }
 
-/// A cluster, and all that is known of its keys.
+/// A running cluster and the recorded history of each key.
 #[derive(Debug)]
 pub struct Trial {
     pub(crate) clock: Clock,
     pub(crate) cluster: Cluster,
     pub(crate) registers: Vec<Register>,
-    /// The last number that was written.
+    /// The most recently written number.
     pub(crate) numbers: AtomicU64,
 }
 
-/// A read that the node with the fault has yet to answer.
+/// A read that was sent to the faulty node and whose reply is still pending.
 struct Late {
     key: usize,
     start: Duration,
@@ -105,11 +107,11 @@ struct Late {
 }
 
 impl Trial {
-    /// Starts three nodes of `program`, on hosts of their own if a fault needs them.
+    /// Starts three nodes of `program`, on a virtual network if `needs_network` is set.
     ///
     /// # Errors
     ///
-    /// When they do not become a cluster.
+    /// Fails if the nodes do not form a cluster.
     pub fn start(program: &str, keys: usize, needs_network: bool) -> anyhow::Result<Self> {
         let clock = Clock::start();
         let network = if needs_network { Some(Network::start(3)?) } else { None };
@@ -118,12 +120,12 @@ impl Trial {
         Ok(Self { clock, cluster, registers, numbers: AtomicU64::new(0) })
     }
 
-    /// Has one node have a fault, and the cluster whole again.
+    /// Injects `fault` into node `victim`, ends the fault, and waits until the cluster is healthy.
     ///
     /// # Errors
     ///
-    /// When what clients saw is not linearizable (a write that was lost, a stale read), when a key could not be written for
-    /// [`STALL_MAX`], or when the cluster does not heal.
+    /// Fails if the history is not linearizable (a lost write or a stale read), a key is unwritable
+    /// for [`STALL_MAX`], or the cluster does not recover.
     pub fn round(&mut self, victim: usize, fault: Fault) -> anyhow::Result<Round> {
         let keys = self.registers.len();
         let role = |key| self.cluster.role(victim, &name_of(key));
@@ -140,7 +142,8 @@ impl Trial {
         let cluster = &mut self.cluster;
         let (times, logs) =
             load.during(|board| disturb(cluster, clock, (victim, fault), board, keys))?;
-        // A wrong answer is worse than none, and explains more.
+        // Check the history before reporting a stall: a wrong reply is the more serious and more
+        // informative failure.
         let times = times.map(|(times, late)| (times, self.late_reads(late)));
         let (times, late) = match times {
             Ok((times, late)) => (Ok(times), late?),
@@ -150,11 +153,11 @@ impl Trial {
         Ok(summary(&roles, times?, &logs, late.len()))
     }
 
-    /// What the node answered, once it could, to the reads that were sent to it during its fault.
+    /// Collects the replies to the reads that were sent to the node during its fault.
     fn late_reads(&self, late: Vec<Late>) -> anyhow::Result<Vec<(usize, Operation)>> {
         let mut reads = Vec::new();
         for Late { key, start, mut connection } in late {
-            // A node may close a connection instead.
+            // The node may close the connection instead of replying.
             match connection.receive(Request::Get) {
                 Ok(Answer::Done(value)) => {
                     let end = Some(self.clock.now());
@@ -167,7 +170,7 @@ impl Trial {
         Ok(reads)
     }
 
-    /// Checks every key, once nobody works with it any more.
+    /// Checks the history of every key. All clients must have stopped.
     pub(crate) fn judge(
         &mut self,
         logs: &[Log],
@@ -189,7 +192,7 @@ impl Trial {
         Ok(())
     }
 
-    /// Reads a key, from whichever node answers.
+    /// Reads a key, trying the nodes in turn until one replies.
     fn read(&self, key: usize) -> anyhow::Result<Operation> {
         let mut doors = self.cluster.doors().into_iter().cycle();
         let read = self.clock.wait_for(STALL_MAX, || {
@@ -203,10 +206,10 @@ impl Trial {
     }
 }
 
-/// When the fault began, and when it ended.
+/// The start and end time of a fault.
 type Times = (Duration, Duration);
 
-/// Has a node have its fault while clients work.
+/// Injects a fault, ends it, and waits for recovery. Runs while the clients are active.
 fn disturb(
     cluster: &mut Cluster,
     clock: Clock,
@@ -217,7 +220,7 @@ fn disturb(
     clock.wait(BEFORE);
     let begin = clock.now();
     strike(cluster, victim, fault)?;
-    // What was written while the fault was being made says nothing of it.
+    // Writes sent while the fault was being injected do not prove recovery.
     let struck = clock.now();
     if let Fault::Pause(length) = fault {
         clock.wait(length);

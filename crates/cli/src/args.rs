@@ -1,4 +1,4 @@
-//! The command line's shape: the subcommands. Each one's flags are in its own file.
+//! The top-level command line. Each subcommand's flags are defined in its own module.
 
 use clap::{Parser, Subcommand};
 
@@ -20,7 +20,7 @@ use crate::status::{CompletionsArgs, StatusArgs, VersionArgs};
 #[derive(Debug, Parser)]
 #[command(name = "ringhold", version, arg_required_else_help = true)]
 pub(crate) struct Cli {
-    /// What to do.
+    /// The subcommand to run.
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -28,44 +28,44 @@ pub(crate) struct Cli {
 /// The subcommands.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Serve a cache over HTTP and RESP, until SIGTERM or Ctrl-C
+    /// Run a cache node that serves HTTP and RESP, until SIGTERM or Ctrl-C
     Serve(Box<ServeArgs>),
-    /// Run a cluster of several nodes on this machine, until SIGTERM or Ctrl-C
+    /// Run a local multi-node cluster for development, until SIGTERM or Ctrl-C
     Dev(DevArgs),
-    /// Read a key: the bytes of its value and nothing else
+    /// Print the raw value of a key
     Get(GetArgs),
-    /// Write a key
+    /// Set the value of a key
     Set(Box<SetArgs>),
     /// Delete keys
     Del(DelArgs),
-    /// Add to a counter and print it
+    /// Increment a counter and print the new value
     Incr(IncrArgs),
-    /// Print the time to live of a key in seconds, or set it
+    /// Print a key's time to live in seconds, or set it
     Ttl(TtlArgs),
     /// List keys
     Keys(KeysArgs),
-    /// Print the keys that are asked for most
+    /// Show the most requested keys
     Hotkeys(HotKeysArgs),
-    /// List, make and delete namespaces
+    /// List, create, change and delete namespaces
     Ns(NamespacesArgs),
-    /// List, add, drain and remove the nodes of a cluster
+    /// List, add, change, drain and remove cluster nodes
     Node(NodeArgs),
-    /// Have slots go where placement wants them, or print which would
+    /// Move slots to their target nodes, or print the plan
     Rebalance(RebalanceArgs),
-    /// Say what moves load between nodes and why, have it pause, or change when it acts
+    /// Inspect, pause or tune the load balancer
     Balancer(BalancerArgs),
-    /// Change settings that all nodes of a cluster share
+    /// Change cluster-wide settings, or recover from quorum loss
     Cluster(ClusterArgs),
-    /// Print which node has what
+    /// Show how slots are distributed, or locate a key
     Ring(RingArgs),
-    /// Print what a node says of itself
+    /// Show the status of a node and its cluster
     Status(StatusArgs),
-    /// Load a server, check its answers, report throughput, latency and the server's CPU
+    /// Benchmark a server: verify its replies and report throughput, latency and CPU time
     Bench(Box<BenchArgs>),
-    /// Print the settings that serve would have with these flags, and where each came from
+    /// Print the effective settings for serve and the source of each
     Config(Box<ConfigArgs>),
     /// Print the version
     Version(VersionArgs),
-    /// Print a completion script for a shell
+    /// Print a shell completion script
     Completions(CompletionsArgs),
 }

@@ -1,4 +1,4 @@
-//! `ringhold balancer`: what moves load between nodes, and why.
+//! `ringhold balancer`: inspects and tunes the load balancer.
 
 use clap::{Args, Subcommand};
 use ringhold::settings::ByteCount;
@@ -7,10 +7,10 @@ use serde_json::{Map, Value, json};
 use crate::Exit;
 use crate::client::{ClientArgs, Effect, encoded, print_answer};
 
-/// Where it is.
+/// The balancer's HTTP route.
 const PATH: &str = "/v1/cluster/balancer";
 
-/// What there is to be set.
+/// Help text for `balancer set`: each setting with its default.
 const SETTINGS: &str = "Settings: threshold=1.1 and goal=1.03 (times a node's share), hold_s=5, settle_s=10, cooldown_s=60, copies=256, \
     bytes_per_s=16MiB, busy=0.05 (of a processor), cpu=1, bytes=0, operations=0 (how much each counts), spread_from=1000 (reads a second), loan_ms=20";
 
@@ -23,23 +23,23 @@ pub(crate) struct BalancerArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
-    /// Say why a node has its load, or why a slot is where it is
+    /// Explain a node's load or a slot's placement
     Why(WhyArgs),
-    /// Print what was decided lately, with the figures
+    /// Show recent decisions and the measurements behind them
     Log(ClientArgs),
-    /// Print what would be moved now, and move nothing
+    /// Show which slots would move now, without moving them
     Plan(ClientArgs),
-    /// Move nothing because of load, until resume
+    /// Stop moving slots to balance load, until resumed
     Pause(ClientArgs),
-    /// Move slots again when a node has too much load
+    /// Resume moving slots off overloaded nodes
     Resume(ClientArgs),
-    /// Change when it acts and how much it may do
+    /// Change the balancer's thresholds and limits
     Set(SetArgs),
 }
 
 #[derive(Args, Clone, Debug)]
 struct WhyArgs {
-    /// The name of a node, or the number of a slot
+    /// Node name or slot number
     #[arg(value_name = "NODE|SLOT")]
     subject: String,
     #[command(flatten)]
@@ -48,14 +48,14 @@ struct WhyArgs {
 
 #[derive(Args, Clone, Debug)]
 struct SetArgs {
-    /// Settings, as threshold=1.2
+    /// Settings to change, such as threshold=1.2
     #[arg(required = true, value_name = "NAME=VALUE", value_parser = setting, help = SETTINGS)]
     settings: Vec<(String, Value)>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// `ringhold balancer`
+/// Runs `ringhold balancer`.
 pub(crate) fn run(args: &BalancerArgs) -> anyhow::Result<Exit> {
     let tune = |client: &ClientArgs, settings: Value| {
         let sent = settings.to_string();
@@ -101,7 +101,7 @@ fn why_text(answer: &Value) -> String {
     format!("{}\n{}", text(&answer["why"]), decisions_text(answer))
 }
 
-/// The decisions that something is about, if there are any.
+/// Formats the related decisions in a response, or returns an empty string if there are none.
 fn decisions_text(answer: &Value) -> String {
     match answer["decisions"].as_array() {
         Some(decisions) if !decisions.is_empty() => format!("\n{}", log_text(answer)),
@@ -120,7 +120,7 @@ fn plan_text(plan: &Value) -> String {
     format!("{nodes}\n{}\n{decision}", text(&plan["why"]))
 }
 
-/// Reads a setting.
+/// Parses a `NAME=VALUE` argument into a JSON field.
 fn setting(text: &str) -> Result<(String, Value), String> {
     let (name, value) = text.split_once('=').ok_or("say NAME=VALUE")?;
     let value = match name {

@@ -1,16 +1,20 @@
 //! `ringhold bench`: the load generator.
 //!
-//! Threads drive non-blocking connections through [`mio`]; each connection keeps up to `--pipeline`
-//! requests in flight. Requests come from prebuilt templates, a batch leaves in one write, and every
-//! answer is checked: a value is a function of its key, so length and bytes are known beforehand.
-//! A wrong answer fails the run.
+//! Threads drive non-blocking connections through [`mio`]. Each connection keeps up to `--pipeline`
+//! requests in flight. Requests are built from templates, and each batch is sent with one write.
+//! Every reply is verified: a value is a function of its key, so its length and bytes are known in
+//! advance. A wrong reply fails the run.
 //!
-//! Two kinds of load. *Closed loop*: a connection sends its next batch when the last one is answered;
-//! this finds the throughput at saturation. *Open loop* (`--rate`): requests have intended send times,
-//! and latency counts from those, so a server that stalls cannot hide the requests it delayed.
-//! The server's CPU time per request is read from `/proc` around the measured part.
+//! There are two modes:
 //!
-//! Left out: TLS, unix sockets, and commands other than get and set.
+//! - *Closed loop*: a connection sends its next batch when all replies to the previous one have
+//!   arrived. This measures throughput at saturation.
+//! - *Open loop* (`--rate`): each request has a scheduled send time, and latency is measured from
+//!   that time. A server that stalls therefore cannot hide the requests that it delayed.
+//!
+//! The server's CPU time per request is read from `/proc` before and after the measurement phase.
+//!
+//! TLS, Unix sockets and commands other than get and set are not supported.
 
 mod clock;
 mod connection;
@@ -34,7 +38,7 @@ use anyhow::Context;
 use crate::bench::settings::BenchArgs;
 use crate::{Exit, say};
 
-/// Runs the load that `args` describes and prints the report to standard output.
+/// Runs the benchmark that `args` describes and prints the report to standard output.
 pub(crate) fn run(args: &BenchArgs) -> anyhow::Result<Exit> {
     let plan = match args.plan() {
         Ok(plan) => plan,

@@ -1,4 +1,5 @@
-//! What the subcommands on a running node share: its address, the requests, and how their outcome is told.
+//! The HTTP client shared by all subcommands that talk to a running node: connection flags,
+//! requests and error reporting.
 
 use std::cell::RefCell;
 use std::io::{ErrorKind, Read, Write};
@@ -16,25 +17,25 @@ use serde_json::Value;
 use crate::key::Key;
 use crate::{Exit, say};
 
-/// How long a node may be silent.
+/// Timeout for connecting and for each read or write.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest value there is, in bytes, and room for what stands around it.
+/// Maximum response body length in bytes: the largest value, 512 MiB, plus 1 MiB of overhead.
 const BODY_LEN_MAX: usize = 513 * 1024 * 1024;
-/// A node behind another did not answer: what was asked may have been done.
+/// The status for a forwarded request that timed out. The request may have been applied.
 const GATEWAY_TIMEOUT: u16 = 504;
-/// How much is read at once, in bytes.
+/// Size of each socket read, in bytes.
 const READ_LEN: usize = 64 * 1024;
 
-/// Which node is asked, and how the answer is printed.
+/// Flags that select the node and the output format.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ClientArgs {
-    /// Node to ask
+    /// HTTP address of the node
     #[arg(long, env = "RINGHOLD_ENDPOINT", default_value = "http://127.0.0.1:7380")]
     endpoint: String,
-    /// A file with the password in its first line
+    /// File whose first line is the password
     #[arg(long, env = "RINGHOLD_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Namespace of the keys
+    /// Namespace to use
     #[arg(long, short, default_value = "default", value_name = "NAME")]
     namespace: String,
     /// Print JSON
@@ -42,62 +43,62 @@ pub(crate) struct ClientArgs {
     pub(crate) json: bool,
 }
 
-/// A node to ask.
+/// An HTTP client for one node.
 pub(crate) struct Client {
-    /// `HOST:PORT`
+    /// The node's address, as `HOST:PORT`.
     authority: String,
-    /// What stands before every path; mostly empty.
+    /// Path prefix for every request. Usually empty.
     prefix: String,
     namespace: String,
     password: Option<String>,
-    /// The connection of the last request, when it stayed.
+    /// The keep-alive connection from the previous request.
     connection: RefCell<Option<TcpStream>>,
 }
 
-/// A whole answer.
+/// A complete HTTP response.
 pub(crate) struct Answer {
-    /// Status code.
+    /// The status code.
     pub(crate) status: u16,
-    /// The bytes of its body.
+    /// The body.
     pub(crate) body: Vec<u8>,
     head: Vec<u8>,
 }
 
 impl Answer {
-    /// The value of a field, if it is text.
+    /// Returns the value of a header, if it is present and valid UTF-8.
     pub(crate) fn field(&self, name: &str) -> Option<&str> {
         let head = Decoder::new().decode(&self.head, Asked::Other).ok().flatten()?;
         head.field(name).and_then(|value| std::str::from_utf8(value).ok())
     }
 
-    /// The problem (RFC 9457) that it tells; null when it tells none.
+    /// Parses the body as problem details (RFC 9457). Returns null if the body is not JSON.
     fn problem(&self) -> Value {
         serde_json::from_slice(&self.body).unwrap_or_default()
     }
 }
 
-/// What a request may do.
+/// Whether a request can change state. Determines the exit code if no response arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Effect {
-    /// It only reads: without an answer nothing has happened.
+    /// The request is read-only, so a missing response is a plain failure.
     Read,
-    /// It may change something: without an answer it may have happened.
+    /// The request may change state, so a missing response leaves its outcome unknown.
     Write,
 }
 
-/// An answer whose status says that it was done, or why there is none.
+/// A successful response, or the exit code for a failure that has already been reported.
 pub(crate) type Outcome = Result<Answer, Exit>;
 
-/// Why there is no answer.
+/// The reason why a request got no response.
 enum Failure {
-    /// Nothing was sent.
+    /// The request was not sent.
     NotSent(anyhow::Error),
-    /// The node may have done what it was asked.
+    /// The request was sent at least in part, so the node may have executed it.
     Unanswered(anyhow::Error),
 }
 
 impl Client {
-    /// A client of the node that the flags name.
+    /// Creates a client from the command-line flags.
     pub(crate) fn new(args: &ClientArgs) -> anyhow::Result<Self> {
         let password = match &args.password_file {
             None => None,
@@ -127,7 +128,7 @@ impl Client {
         })
     }
 
-    /// A client of the node whose HTTP listener is at `authority`, `HOST:PORT`.
+    /// Creates a client for the HTTP listener at `authority` (`HOST:PORT`).
     pub(crate) fn of(authority: String) -> Self {
         Self {
             authority,
@@ -138,19 +139,19 @@ impl Client {
         }
     }
 
-    /// What the node answers at `path`; `None`: nothing, or a problem.
+    /// Sends `GET path` and returns the JSON body, or `None` on any error.
     pub(crate) fn ask(&self, path: &str) -> Option<Value> {
         let answer = self.exchange("GET", path, &[], &[]).ok()?;
         let body = serde_json::from_slice(&answer.body).ok();
         body.filter(|_| answer.status < 400)
     }
 
-    /// The path of a key, with `suffix` behind it.
+    /// Returns the path of `key`, followed by `suffix`.
     pub(crate) fn key_path(&self, key: &Key, suffix: &str) -> String {
         format!("{}/{}{suffix}", self.keys_path(), encoded(key))
     }
 
-    /// The path of all keys.
+    /// Returns the path of the namespace's key collection.
     pub(crate) fn keys_path(&self) -> String {
         if self.namespace == "default" {
             "/v1/keys".to_owned()
@@ -159,7 +160,7 @@ impl Client {
         }
     }
 
-    /// Deletes a key; whether it was there.
+    /// Deletes a key and returns whether it existed.
     pub(crate) fn delete(&self, key: &Key) -> anyhow::Result<Result<bool, Exit>> {
         let path = self.key_path(key, "?strict=true");
         Ok(match self.answer(Effect::Write, "DELETE", &path, &[], &[])? {
@@ -170,7 +171,7 @@ impl Client {
         })
     }
 
-    /// Sends a request; an answer of status 400 and more is told to the user and becomes an exit.
+    /// Sends a request. For a status of 400 or higher, prints the error and returns the exit code.
     pub(crate) fn send(
         &self,
         effect: Effect,
@@ -185,7 +186,7 @@ impl Client {
         })
     }
 
-    /// Sends a request; its answer is of any status.
+    /// Sends a request and returns the response regardless of its status.
     fn answer(
         &self,
         effect: Effect,
@@ -209,7 +210,7 @@ impl Client {
         }
     }
 
-    /// Sends a request and reads its answer.
+    /// Writes a request and reads its response, reusing the previous connection if possible.
     fn exchange(
         &self,
         method: &str,
@@ -234,7 +235,8 @@ impl Client {
         head.end();
         let kept = self.connection.take();
         let mut stream = kept.map_or_else(|| self.connect(), Ok).map_err(Failure::NotSent)?;
-        // A node that refuses a long body answers before it has read it, and closes.
+        // Read even if the write failed: a node that rejects a large body responds early and closes
+        // the connection.
         let sent = stream.write_all(&request).and_then(|()| stream.write_all(body));
         match (receive(&mut stream), sent) {
             (Ok((answer, is_keep_alive)), sent) => {
@@ -265,11 +267,11 @@ impl Client {
     }
 }
 
-/// Reads an answer; also whether the connection stays.
+/// Reads a response. Also returns whether the connection can be reused.
 fn receive(stream: &mut TcpStream) -> anyhow::Result<(Answer, bool)> {
     let (mut decoder, mut bytes) = (Decoder::new(), Vec::new());
     loop {
-        // What comes before the answer (RFC 9110, 15.2) says nothing here.
+        // Skip interim responses (RFC 9110, 15.2).
         while let Some(head) = decoder.decode(&bytes, Asked::Other)? {
             let len = head.bytes.len();
             if head.status >= 200 {
@@ -285,7 +287,8 @@ fn receive(stream: &mut TcpStream) -> anyhow::Result<(Answer, bool)> {
     }
 }
 
-/// Reads a body whose first bytes are in `rest`; also whether nothing came behind it.
+/// Reads a body whose first bytes are in `rest`. Also returns whether the body ended with no extra
+/// bytes on an open connection.
 fn receive_body(
     stream: &mut TcpStream,
     framing: Framing,
@@ -318,7 +321,7 @@ fn receive_body(
     }
 }
 
-/// Appends what comes next to `bytes`; 0 when the connection was closed.
+/// Appends the next bytes from `stream` to `bytes`. Returns their number, or 0 at end of stream.
 fn read(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> anyhow::Result<usize> {
     let before = bytes.len();
     bytes.resize(before + READ_LEN, 0);
@@ -337,7 +340,7 @@ fn read(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> anyhow::Result<usize> {
     }
 }
 
-/// Sends a request and prints its answer: as it is for `--json`, else in the words of `text`.
+/// Sends a request and prints the response: verbatim with `--json`, otherwise formatted by `text`.
 pub(crate) fn print_answer(
     args: &ClientArgs,
     (effect, method): (Effect, &str),
@@ -361,7 +364,7 @@ pub(crate) fn print_answer(
     Ok(Exit::Done)
 }
 
-/// Tells a problem (RFC 9457) in words.
+/// Prints an error response (RFC 9457) and returns the matching exit code.
 fn refused(answer: &Answer) -> Exit {
     let problem = answer.problem();
     let word = |field: &str| problem[field].as_str().unwrap_or_default();
@@ -376,7 +379,7 @@ fn refused(answer: &Answer) -> Exit {
     }
 }
 
-/// Percent-encodes everything but letters and digits.
+/// Percent-encodes every byte except ASCII letters and digits.
 pub(crate) fn encoded(text: &(impl AsRef<[u8]> + ?Sized)) -> String {
     percent_encode(text.as_ref(), NON_ALPHANUMERIC).to_string()
 }

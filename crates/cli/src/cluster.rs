@@ -1,4 +1,4 @@
-//! `ringhold cluster`: settings that all nodes of a cluster share.
+//! `ringhold cluster`: cluster-wide settings and recovery from quorum loss.
 
 use clap::{Args, Subcommand};
 use ringhold::settings::ByteCount;
@@ -9,7 +9,7 @@ use crate::client::{ClientArgs, Effect, encoded, print_answer};
 use crate::operation::change;
 use crate::status::table_of_nodes;
 
-/// What there is to be set.
+/// Help text for `cluster set`: each setting with an example value.
 const SETTINGS: &str = "Settings: replicas=3, min_insync=2, voters=5, transfer_rate=64MiB (a second), memory=4GiB (at each node without --memory), auto_reset=false, ack=relaxed";
 
 /// The flags of `cluster`.
@@ -21,15 +21,15 @@ pub(crate) struct ClusterArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
-    /// Change settings, and wait until slots have followed
+    /// Change cluster-wide settings and wait for any slots to move
     Set(SetArgs),
-    /// Have a node decide alone, when most of those that did are gone for good
+    /// Recover from permanent quorum loss by making this node the sole voter
     ForceTakeover(ForceTakeoverArgs),
 }
 
 #[derive(Args, Clone, Debug)]
 struct ForceTakeoverArgs {
-    /// The cluster's id; without it you are told what is risked, and the id
+    /// Cluster id, to confirm the takeover; omit it to print the risks and the id
     #[arg(long, value_name = "ID")]
     confirm: Option<String>,
     #[command(flatten)]
@@ -38,14 +38,14 @@ struct ForceTakeoverArgs {
 
 #[derive(Args, Clone, Debug)]
 struct SetArgs {
-    /// Settings, as replicas=3
+    /// Settings to change, such as replicas=3
     #[arg(required = true, value_name = "NAME=VALUE", value_parser = setting, help = SETTINGS)]
     settings: Vec<(String, Value)>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// `ringhold cluster`
+/// Runs `ringhold cluster`.
 pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
     let args = match &args.action {
         Action::Set(args) => args,
@@ -59,7 +59,7 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
     change(&args.client, ("PATCH", "/v1/cluster"), body.as_bytes())
 }
 
-/// Reads a setting.
+/// Parses a `NAME=VALUE` argument into a JSON field.
 fn setting(text: &str) -> Result<(String, Value), String> {
     let (name, value) = text.split_once('=').ok_or("say NAME=VALUE")?;
     let value = match name {

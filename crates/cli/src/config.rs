@@ -1,4 +1,4 @@
-//! `ringhold config`: the settings that `serve` would have, and where each came from.
+//! `ringhold config`: prints the effective `serve` settings and the source of each.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -14,10 +14,10 @@ use serde_json::{Map, Value, json};
 use crate::Exit;
 use crate::serve::{ServeArgs, check, settings};
 
-/// The flags of `config`: those of `serve`, and how to print.
+/// The flags of `config`: all flags of `serve`, plus the output format.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct ConfigArgs {
-    /// Print the effective settings, each with its origin (what is done anyway)
+    /// Print the effective settings and the source of each (the default action)
     #[arg(long)]
     show: bool,
     /// Print JSON
@@ -27,10 +27,10 @@ pub(crate) struct ConfigArgs {
     serve: ServeArgs,
 }
 
-/// A setting: its name on the command line, its value, and whether the file has it.
+/// A setting's flag name, its value, and whether the configuration file sets it.
 type Row = (&'static str, Value, bool);
 
-/// `ringhold config`; `matches` are those of the subcommand.
+/// Runs `ringhold config`. `matches` must be the subcommand's matches.
 pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Exit> {
     let file = match args.serve.config() {
         Some(path) => SettingsFile::read(path)?,
@@ -57,7 +57,7 @@ pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Ex
         } else if value.is_null() {
             writeln!(out, "# {name} is not set").context(crate::STDOUT)?;
         } else {
-            // As it would stand in the file.
+            // Use the configuration file's syntax, so that the output is a valid file.
             writeln!(out, "{:<58} # {origin}", format!("{name} = {value}"))
                 .context(crate::STDOUT)?;
         }

@@ -1,7 +1,8 @@
-//! `ringhold dev`: a cluster of several processes on this machine, to try things with.
+//! `ringhold dev`: runs a local multi-process cluster for development.
 //!
-//! Each node is a `ringhold serve` of its own, so that it can be killed like a real one; it is started again at its ports.
-//! All end with this process, however that ends.
+//! Each node is a separate `ringhold serve` process, so it can be killed like a production node. A
+//! node that exits is restarted on the same ports. All nodes stop when this process exits, even if
+//! it is killed.
 
 use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
@@ -18,33 +19,35 @@ use signal_hook::iterator::Signals;
 use crate::client::Client;
 use crate::{Exit, say, serve};
 
-/// From the first port of a node to that of the next one.
+/// Distance between the port ranges of consecutive nodes.
 const STRIDE: u16 = 100;
-/// The ports of a node: RESP, HTTP, for other nodes, and RESP for clients of Redis Cluster. The last one's distance from the
-/// first is that of the defaults.
+/// Port offsets of a node's listeners: RESP, HTTP, peer and Redis Cluster. They match the spacing
+/// of the default ports.
 const OFFSETS: [u16; 4] = [0, 1, 2, 10];
-/// The slots of a cluster.
+/// Number of slots in a cluster.
 const SLOTS: u64 = 16_384;
-/// Between two looks at the nodes while they start.
+/// Interval between polls while nodes start or stop.
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
-/// How often is looked until they are one cluster: for a minute.
+/// Maximum number of polls while waiting for the cluster to form (one minute).
 const LOOKS_MAX: usize = 1200;
-/// How often is looked whether all have stopped, before they are ended: for three seconds.
+/// Maximum number of polls while waiting for the nodes to stop, before killing them (three
+/// seconds).
 const STOP_LOOKS: usize = 60;
-/// Before a node that ended is started again.
+/// Delay before restarting a node that exited.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// The flags of `dev`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DevArgs {
-    /// Nodes to start, 1 to 20
+    /// Number of nodes, 1 to 20
     #[arg(long, default_value_t = 3, value_name = "COUNT", value_parser = clap::value_parser!(u16).range(1..=20))]
     nodes: u16,
-    /// First port of the first node: RESP, then HTTP, for other nodes, and 10 higher for Redis Cluster clients; the next node's
-    /// are 100 higher. 0: free ones
+    /// RESP port of the first node; HTTP is +1, peer +2, Redis Cluster +10, and each further node
+    /// +100. 0 picks free ports
     #[arg(long, default_value_t = 7379, value_name = "PORT")]
     port_base: u16,
-    /// Memory for entries of each node, as 512MiB [default: half of the machine's, divided among them]
+    /// Memory for entries per node, such as 512MiB [default: half of the machine's memory, split
+    /// evenly]
     #[arg(long, value_name = "AMOUNT")]
     memory: Option<ByteCount>,
 }
@@ -52,20 +55,20 @@ pub(crate) struct DevArgs {
 /// The ports of a node, in the order of [`OFFSETS`].
 type Ports = [u16; OFFSETS.len()];
 
-/// One node.
+/// A node process.
 struct Node {
     name: String,
     ports: Ports,
     process: Child,
 }
 
-/// The cluster.
+/// The running cluster. Dropping it kills all nodes.
 struct Dev {
     memory: u64,
     nodes: Vec<Node>,
 }
 
-/// `ringhold dev`
+/// Runs `ringhold dev`.
 pub(crate) fn run(args: &DevArgs) -> anyhow::Result<Exit> {
     let mut signals =
         Signals::new([SIGTERM, SIGINT, SIGCHLD]).context("signals cannot be received")?;
@@ -92,10 +95,10 @@ pub(crate) fn run(args: &DevArgs) -> anyhow::Result<Exit> {
     }
 }
 
-/// The ports of each node.
+/// Chooses the ports of each node.
 fn ports(args: &DevArgs) -> anyhow::Result<Vec<Ports>> {
     if args.port_base == 0 {
-        // All are taken before the first is given back, so that no two are the same.
+        // Bind all ports before releasing any, so that they are distinct.
         let count = usize::from(args.nodes) * OFFSETS.len();
         let taken: Vec<TcpListener> =
             (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
@@ -112,7 +115,7 @@ fn ports(args: &DevArgs) -> anyhow::Result<Vec<Ports>> {
 }
 
 impl Dev {
-    /// Starts a node; it joins those that run, or founds the cluster when there are none.
+    /// Starts a node that joins the existing nodes, or bootstraps the cluster if there are none.
     fn start(&self, name: &str, ports: Ports) -> anyhow::Result<Child> {
         let [resp, http, peer, view] = ports.map(|port| format!("127.0.0.1:{port}"));
         let program = std::env::current_exe().context("this program is not found")?;
@@ -132,7 +135,8 @@ impl Dev {
                 command.env_remove(variable);
             }
         }
-        // In a group of its own: Ctrl-C is for this process, which tells the nodes.
+        // Use a separate process group, so that Ctrl-C reaches only this process, which then stops
+        // the nodes.
         command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut process = command.spawn().context("a node cannot be started")?;
         if let Some(lines) = process.stderr.take() {
@@ -151,7 +155,8 @@ impl Dev {
         Ok(process)
     }
 
-    /// Waits until all nodes that were started are one cluster with all its copies; false: a signal came before.
+    /// Waits until all started nodes form one fully replicated cluster. Returns false if
+    /// interrupted by a signal.
     fn await_cluster(&mut self, signals: &mut Signals) -> anyhow::Result<bool> {
         for _ in 0..LOOKS_MAX {
             if self.is_whole() {
@@ -204,7 +209,7 @@ impl Dev {
         });
     }
 
-    /// Starts the nodes again that have ended.
+    /// Restarts every node that has exited.
     fn restart_dead(&mut self) -> anyhow::Result<()> {
         for idx in 0..self.nodes.len() {
             let node = &mut self.nodes[idx];
@@ -218,15 +223,17 @@ impl Dev {
         Ok(())
     }
 
-    /// Tells every node to stop, and waits a little; a second signal stops at once. Who still hopes that another one takes
-    /// over is not waited for.
+    /// Sends SIGTERM to every node and waits briefly. A second signal ends the wait at once.
+    ///
+    /// The wait is short because a node may keep waiting for a hand-over to peers that are also
+    /// stopping.
     fn stop(mut self, signals: &mut Signals) -> anyhow::Result<Exit> {
         use rustix::process::{Pid, Signal, kill_process};
 
         say("stopping all nodes; a second signal stops them at once");
         for node in &self.nodes {
             if let Some(pid) = i32::try_from(node.process.id()).ok().and_then(Pid::from_raw) {
-                // Who has ended needs no signal.
+                // Ignore the error for a node that has already exited.
                 let _is_there = kill_process(pid, Signal::TERM).is_ok();
             }
         }
@@ -248,7 +255,7 @@ impl Dev {
 }
 
 impl Drop for Dev {
-    /// Whatever went wrong, no node is left behind.
+    /// Kills all nodes, so that no error path leaves one running.
     fn drop(&mut self) {
         for node in &mut self.nodes {
             drop(node.process.kill());

@@ -1,4 +1,4 @@
-//! `ringhold hotkeys`: the keys that are asked for most.
+//! `ringhold hotkeys`: shows the most requested keys.
 
 use std::io::Write;
 use std::time::Duration;
@@ -10,26 +10,26 @@ use serde_json::Value;
 use crate::Exit;
 use crate::client::{Client, ClientArgs, Effect};
 
-/// With `--watch` they are read so often.
+/// Refresh interval for `--watch`.
 const PERIOD: Duration = Duration::from_secs(2);
 
 /// The flags of `hotkeys`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct HotKeysArgs {
-    /// How many keys to print
+    /// Number of keys to show
     #[arg(long, default_value_t = 10)]
     limit: u8,
-    /// Print the keys with most bytes, instead of those with most requests
+    /// Rank keys by bytes transferred instead of by requests
     #[arg(long)]
     bytes: bool,
-    /// Print them anew every two seconds, until Ctrl-C
+    /// Refresh every two seconds, until Ctrl-C
     #[arg(long)]
     watch: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// `ringhold hotkeys`
+/// Runs `ringhold hotkeys`.
 pub(crate) fn run(args: &HotKeysArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
     let path = format!("/v1/hotkeys?limit={}", args.limit);
@@ -42,7 +42,7 @@ pub(crate) fn run(args: &HotKeysArgs) -> anyhow::Result<Exit> {
                     if args.client.json { format!("{keys}\n") } else { table(keys, args.bytes) };
                 std::io::stdout().lock().write_all(text.as_bytes()).context(crate::STDOUT)?;
             }
-            // Who watches waits until the node is well again.
+            // With `--watch`, keep polling after an error response, since the node may recover.
             Err(exit) if !args.watch => return Ok(exit),
             Err(_) => {}
         }
@@ -53,7 +53,7 @@ pub(crate) fn run(args: &HotKeysArgs) -> anyhow::Result<Exit> {
     }
 }
 
-/// A line for each key.
+/// Formats the keys as a table, one per line.
 fn table(keys: &Value, is_by_bytes: bool) -> String {
     let (unit, name) = if is_by_bytes { (1e3, "kB/s") } else { (1.0, "REQUESTS/s") };
     let head = format!("{name:>12}  {:<10}KEY\n", "NODE");

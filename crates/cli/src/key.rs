@@ -1,6 +1,6 @@
-//! A key on the command line: any bytes, as they are or, behind `base64:`, as base64.
+//! Keys on the command line: literal bytes, or base64 after a `base64:` prefix.
 //!
-//! What [`line`] prints is one line, and is read as the same key by every subcommand.
+//! [`line`] formats any key as a single line that every subcommand parses back to the same key.
 
 use std::borrow::Cow;
 use std::ffi::OsString;
@@ -9,10 +9,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::builder::{OsStringValueParser, TypedValueParser as _, ValueParser, ValueParserFactory};
 
-/// What stands before a key in base64.
+/// The prefix that marks a base64-encoded key.
 const MARK: &str = "base64:";
 
-/// A key, or what keys begin with.
+/// A key or key prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Key(Vec<u8>);
 
@@ -40,14 +40,15 @@ impl ValueParserFactory for Key {
     }
 }
 
-/// A key that is text, as a line of its own: in base64 when it would be more lines, a flag or another key.
+/// Formats a UTF-8 key as one line. Uses base64 if the key contains control characters, looks like
+/// a flag, or starts with the base64 prefix.
 pub(crate) fn line(key: &str) -> Cow<'_, str> {
     let is_plain =
         !key.contains(char::is_control) && !key.starts_with('-') && !key.starts_with(MARK);
     if is_plain { key.into() } else { line_of_base64(&STANDARD.encode(key)).into() }
 }
 
-/// A key that is no text, as a line of its own; `key` is its base64.
+/// Formats a key that is already base64-encoded as one line.
 pub(crate) fn line_of_base64(key: &str) -> String {
     format!("{MARK}{key}")
 }

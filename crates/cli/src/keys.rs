@@ -1,4 +1,4 @@
-//! `ringhold get`, `set`, `del`, `incr`, `ttl`, `keys`: keys of a running node, over HTTP.
+//! The key subcommands `get`, `set`, `del`, `incr`, `ttl` and `keys`, which use a node's HTTP API.
 
 use std::ffi::OsString;
 use std::io::{Read, Write};
@@ -15,7 +15,7 @@ use crate::key::{Key, line, line_of_base64};
 /// The flags of `get`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct GetArgs {
-    /// Key to read, as it is or as base64:…
+    /// Key to read, literal or as base64:…
     key: Key,
     #[command(flatten)]
     client: ClientArgs,
@@ -24,26 +24,26 @@ pub(crate) struct GetArgs {
 /// The flags of `set`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct SetArgs {
-    /// Key to write, as it is or as base64:…
+    /// Key to write, literal or as base64:…
     key: Key,
-    /// Its value; without it, and without --file, standard input
+    /// Value to write [default: read from --file or standard input]
     value: Option<OsString>,
     /// Read the value from a file
     #[arg(long, value_name = "FILE", conflicts_with = "value")]
     file: Option<PathBuf>,
-    /// Time to live, as 250ms, 30s, 5m, 2h or 7d
+    /// Time to live, such as 250ms, 30s, 5m, 2h or 7d
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
-    /// How long it can be read as stale after that
+    /// How long the value remains readable as stale after --ttl ends
     #[arg(long, value_name = "DURATION", requires = "ttl")]
     stale_for: Option<String>,
-    /// Only if the key does not exist
+    /// Write only if the key does not exist
     #[arg(long, conflicts_with_all = ["if_present", "if_version"])]
     if_absent: bool,
-    /// Only if the key exists
+    /// Write only if the key exists
     #[arg(long, conflicts_with = "if_version")]
     if_present: bool,
-    /// Only if the entry has this version
+    /// Write only if the entry has this version
     #[arg(long, value_name = "VERSION")]
     if_version: Option<u64>,
     #[command(flatten)]
@@ -53,7 +53,7 @@ pub(crate) struct SetArgs {
 /// The flags of `del`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct DelArgs {
-    /// Keys to delete, as they are or as base64:…
+    /// Keys to delete, literal or as base64:…
     #[arg(required = true)]
     keys: Vec<Key>,
     #[command(flatten)]
@@ -63,15 +63,15 @@ pub(crate) struct DelArgs {
 /// The flags of `incr`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct IncrArgs {
-    /// Counter to change; its key as it is or as base64:…
+    /// Key of the counter, literal or as base64:…
     key: Key,
-    /// What is added
+    /// Amount to add; may be negative
     #[arg(long, default_value_t = 1, allow_negative_numbers = true)]
     by: i64,
-    /// What a missing counter begins at
+    /// Initial value of a missing counter
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]
     initial: i64,
-    /// Time to live of a new counter
+    /// Time to live, if the counter is created
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
     #[command(flatten)]
@@ -81,9 +81,9 @@ pub(crate) struct IncrArgs {
 /// The flags of `ttl`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct TtlArgs {
-    /// Key to look at, as it is or as base64:…
+    /// Key, literal or as base64:…
     key: Key,
-    /// Give it this time to live
+    /// Set the time to live instead of printing it
     #[arg(long, value_name = "DURATION")]
     set: Option<String>,
     #[command(flatten)]
@@ -93,10 +93,10 @@ pub(crate) struct TtlArgs {
 /// The flags of `keys`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct KeysArgs {
-    /// Only keys that begin with this, as it is or as base64:…
+    /// List only keys with this prefix, literal or as base64:…
     #[arg(long, default_value = "")]
     prefix: Key,
-    /// At most so many keys
+    /// Maximum number of keys to list
     #[arg(long, value_name = "COUNT")]
     limit: Option<usize>,
     #[command(flatten)]
@@ -114,12 +114,13 @@ fn print_json(value: &Value) -> anyhow::Result<Exit> {
     print(format!("{value}\n").as_bytes())
 }
 
-/// The version in an answer.
+/// Returns the entry version from a response's `ETag`.
 fn version(answer: &Answer) -> Option<String> {
     Some(answer.field("etag")?.trim_matches('"').to_owned())
 }
 
-/// Bytes as JSON can carry them: text under `name`, anything else under `name_b64`.
+/// Encodes bytes as a JSON field: UTF-8 as text under `name`, anything else as base64 under
+/// `name_b64`.
 fn bytes_json(name: &str, bytes: &[u8]) -> (String, Value) {
     use base64::Engine as _;
     match std::str::from_utf8(bytes) {
@@ -131,7 +132,7 @@ fn bytes_json(name: &str, bytes: &[u8]) -> (String, Value) {
     }
 }
 
-/// `ringhold get`: the bytes of the value and nothing else.
+/// Runs `ringhold get`, which prints the raw value without a trailing newline.
 pub(crate) fn get(args: &GetArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
     let path = client.key_path(&args.key, "");
@@ -147,7 +148,7 @@ pub(crate) fn get(args: &GetArgs) -> anyhow::Result<Exit> {
     print_json(&json!({ key_name: key, name: text, "version": version(&answer) }))
 }
 
-/// `ringhold set`
+/// Runs `ringhold set`.
 pub(crate) fn set(args: &SetArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
     let value = match (&args.value, &args.file) {
@@ -191,7 +192,7 @@ pub(crate) fn set(args: &SetArgs) -> anyhow::Result<Exit> {
     }
 }
 
-/// `ringhold del`: done when every key is gone, whether or not it existed.
+/// Runs `ringhold del`. Deleting a missing key counts as success.
 pub(crate) fn del(args: &DelArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
     let mut deleted = 0;
@@ -204,7 +205,7 @@ pub(crate) fn del(args: &DelArgs) -> anyhow::Result<Exit> {
     if args.client.json { print_json(&json!({ "deleted": deleted })) } else { Ok(Exit::Done) }
 }
 
-/// `ringhold incr`: prints the new value.
+/// Runs `ringhold incr`, which prints the new value.
 pub(crate) fn incr(args: &IncrArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
     let mut suffix = format!(":incr?by={}&initial={}", args.by, args.initial);
@@ -225,7 +226,7 @@ pub(crate) fn incr(args: &IncrArgs) -> anyhow::Result<Exit> {
     print(format!("{text}\n").as_bytes())
 }
 
-/// `ringhold ttl`: prints whole seconds, or `none`.
+/// Runs `ringhold ttl`, which prints whole seconds or `none`.
 pub(crate) fn ttl(args: &TtlArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
     if let Some(ttl) = &args.set {
@@ -234,7 +235,7 @@ pub(crate) fn ttl(args: &TtlArgs) -> anyhow::Result<Exit> {
         return Ok(sent.map_or_else(|exit| exit, |_| Exit::Done));
     }
     let path = client.key_path(&args.key, "");
-    // A GET, since the answer to HEAD has no words for what went wrong.
+    // Use GET, because a response to HEAD has no body to describe an error.
     let answer = match client.send(Effect::Read, "GET", &path, &[], &[])? {
         Ok(answer) => answer,
         Err(exit) => return Ok(exit),
@@ -251,7 +252,8 @@ pub(crate) fn ttl(args: &TtlArgs) -> anyhow::Result<Exit> {
     print(format!("{text}\n").as_bytes())
 }
 
-/// `ringhold keys`: one key a line, all pages; each as every subcommand takes it.
+/// Runs `ringhold keys`, which fetches all pages and prints one key per line in a form that other
+/// subcommands accept.
 pub(crate) fn keys(args: &KeysArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
     let mut cursor = "0".to_owned();

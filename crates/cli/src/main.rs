@@ -1,7 +1,7 @@
-//! The `ringhold` command: one file per subcommand, the flags in `args`.
+//! The `ringhold` command. `args` lists the subcommands, and each has its own module.
 //!
-//! Exit codes: 0 done, 1 not done, 2 usage, 3 outcome unknown (a write without an answer may have
-//! happened). This crate knows nothing of what `ringhold` does not export.
+//! Exit codes: 0 success, 1 failure, 2 usage error, 3 unknown outcome (a write got no response and
+//! may have been applied). This crate uses only the public API of the `ringhold` library.
 
 mod args;
 mod balancer;
@@ -28,20 +28,20 @@ use clap::{CommandFactory, FromArgMatches};
 
 use crate::args::{Cli, Command};
 
-/// The engine's memory in huge pages; given back when it is free.
+/// Backs the storage engine's memory with huge pages and returns freed memory to the system.
 #[global_allocator]
 static ALLOCATOR: ringhold::memory::BlockAllocator = ringhold::memory::BlockAllocator;
 
-/// How a subcommand ended.
+/// The result of a subcommand, which determines the exit code.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Exit {
-    /// Everything asked for was done.
+    /// The command succeeded.
     Done,
-    /// It was not done, and is known not to have been.
+    /// The command definitely failed.
     NotDone,
-    /// The flags make no sense together.
+    /// The flags are invalid.
     Usage,
-    /// It may have been done: no answer came.
+    /// No response arrived, so the command may or may not have taken effect.
     Unknown,
 }
 
@@ -97,16 +97,17 @@ fn main() -> ExitCode {
     }
 }
 
-/// What an error says that comes of writing to standard output.
+/// Context attached to errors from writing to standard output.
 pub(crate) const STDOUT: &str = "standard output";
 
-/// Whether nobody reads standard output any more, as after `head`, who has seen enough: that is no news to anybody.
+/// Returns whether `error` is a broken pipe on standard output, as with `ringhold keys | head`.
+/// Such an error is not reported.
 fn is_unread(error: &anyhow::Error) -> bool {
     let kind = error.downcast_ref::<std::io::Error>().map(std::io::Error::kind);
     kind == Some(std::io::ErrorKind::BrokenPipe) && error.to_string() == STDOUT
 }
 
-/// Writes one line for a person to standard error; nobody is left to tell when that fails.
+/// Writes a line to standard error. Ignores failures, since there is nowhere left to report them.
 pub(crate) fn say(line: &str) {
     drop(writeln!(std::io::stderr(), "{line}"));
 }

@@ -1,4 +1,4 @@
-//! `ringhold ns`: the namespaces of a running node.
+//! `ringhold ns`: manages namespaces.
 
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
@@ -17,11 +17,11 @@ pub(crate) struct NamespacesArgs {
 enum Action {
     /// List the namespaces
     List(ListArgs),
-    /// Print the settings of a namespace and what it uses
+    /// Show a namespace's settings and usage
     Get(NameArgs),
-    /// Make a namespace, or replace its settings
+    /// Create a namespace or replace its settings
     Set(SetArgs),
-    /// Delete a namespace with all its keys
+    /// Delete a namespace and all its keys
     Del(NameArgs),
 }
 
@@ -33,7 +33,7 @@ struct ListArgs {
 
 #[derive(Args, Clone, Debug)]
 struct NameArgs {
-    /// Name of the namespace
+    /// Namespace name
     name: String,
     #[command(flatten)]
     client: ClientArgs,
@@ -41,25 +41,25 @@ struct NameArgs {
 
 #[derive(Args, Clone, Debug)]
 struct SetArgs {
-    /// Name of the namespace: lower-case letters, digits, -, _ and .
+    /// Namespace name: lowercase letters, digits, -, _ and .
     name: String,
-    /// What its entries may take of the node's memory, as 64MiB [default: all of it]
+    /// Memory limit for the namespace on each node, such as 64MiB [default: no limit]
     #[arg(long, value_name = "AMOUNT")]
     quota: Option<String>,
-    /// Time to live of entries written without one, as 5m [default: none]
+    /// Time to live of entries written without one, such as 5m [default: none]
     #[arg(long, value_name = "DURATION")]
     default_ttl: Option<String>,
-    /// Refuse writes when it is full instead of evicting entries
+    /// Reject writes when the namespace is full instead of evicting entries
     #[arg(long)]
     no_eviction: bool,
-    /// When writes are acknowledged, and how reads make sure of what they say
+    /// Acknowledgment mode, which sets the consistency guarantee of writes and reads
     #[arg(long, value_name = "MODE", value_parser = ["strict", "relaxed", "confirm"], default_value = "strict")]
     ack: String,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// `ringhold ns`
+/// Runs `ringhold ns`.
 pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::List(args) => {
@@ -92,7 +92,7 @@ pub(crate) fn run(args: &NamespacesArgs) -> anyhow::Result<Exit> {
     }
 }
 
-/// A setting in words.
+/// Formats a JSON value as plain text, using `none` for null.
 fn word(value: &Value, none: &str) -> String {
     match value {
         Value::Null => none.to_owned(),
@@ -101,7 +101,7 @@ fn word(value: &Value, none: &str) -> String {
     }
 }
 
-/// One namespace on one line.
+/// Formats a namespace as one line.
 fn line(row: &Value) -> String {
     let eviction =
         if row["eviction"].as_bool().unwrap_or(true) { "evicts" } else { "refuses when full" };
@@ -114,7 +114,7 @@ fn line(row: &Value) -> String {
     )
 }
 
-/// One namespace on several lines.
+/// Formats a namespace with one field per line.
 fn table(row: &Value) -> String {
     ["name", "quota", "default_ttl", "eviction", "ack", "entries", "used_bytes"]
         .iter()

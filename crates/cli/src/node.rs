@@ -1,4 +1,4 @@
-//! `ringhold node`: the nodes of a cluster come, go, and rest.
+//! `ringhold node`: lists, adds, changes, drains and removes cluster nodes.
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
@@ -17,15 +17,15 @@ pub(crate) struct NodeArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
-    /// List the nodes, and what each has of the slots
+    /// List the nodes and their slot counts
     List(ListArgs),
-    /// Give a running standby node (serve --standby --join …) its share of the slots
+    /// Add a running standby node (serve --standby --join …) and move its share of the slots to it
     Add(AddArgs),
-    /// Let a node go for good, after other nodes have taken over what it holds
+    /// Move a node's data to other nodes, then remove it permanently
     Remove(RemoveArgs),
-    /// Change a node's weight or zone, and wait until slots have followed
+    /// Change a node's weight or zone and wait for slots to move
     Set(SetArgs),
-    /// Have other nodes take over what a node holds; it stays as a standby node
+    /// Move a node's data to other nodes and keep it as a standby
     Drain(DrainArgs),
 }
 
@@ -40,10 +40,10 @@ struct AddArgs {
     /// The node's --peer address
     #[arg(value_name = "HOST:PORT")]
     peer: String,
-    /// Its part of the data beside others', 0.01 to 100 [default: what it was started with]
+    /// Relative share of the data, 0.01 to 100 [default: the node's own --weight]
     #[arg(long, value_name = "NUMBER")]
     weight: Option<f64>,
-    /// What it shares its fate with, as a rack [default: what it was started with]
+    /// Failure domain, such as a rack [default: the node's own --zone]
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
     #[command(flatten)]
@@ -53,12 +53,12 @@ struct AddArgs {
 #[derive(Args, Clone, Debug)]
 #[group(id = "change", required = true, multiple = true, args = ["weight", "zone"])]
 struct SetArgs {
-    /// Name or number of the node
+    /// Node name or number
     node: String,
-    /// Its part of the data beside others', 0.01 to 100
+    /// Relative share of the data, 0.01 to 100
     #[arg(long, value_name = "NUMBER")]
     weight: Option<f64>,
-    /// What it shares its fate with, as a rack: copies are kept in different zones
+    /// Failure domain, such as a rack; replicas are placed in different zones
     #[arg(long, value_name = "NAME")]
     zone: Option<String>,
     #[command(flatten)]
@@ -67,12 +67,12 @@ struct SetArgs {
 
 #[derive(Args, Clone, Debug)]
 struct RemoveArgs {
-    /// Name or number of the node
+    /// Node name or number
     node: String,
-    /// It will not return: believed once it was silent for eleven seconds
+    /// Declare the node permanently dead; takes effect once it has been unresponsive for 11 seconds
     #[arg(long)]
     dead: bool,
-    /// Also when it has the only copy of some keys, which are lost then
+    /// Remove the node even if it holds the only replica of some keys, which are then lost
     #[arg(long, requires = "dead")]
     force: bool,
     #[command(flatten)]
@@ -81,16 +81,16 @@ struct RemoveArgs {
 
 #[derive(Args, Clone, Debug)]
 struct DrainArgs {
-    /// Name or number of the node
+    /// Node name or number
     node: String,
-    /// Give it its share again
+    /// Undo the drain and move the node's share of the slots back
     #[arg(long)]
     undo: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// `ringhold node`
+/// Runs `ringhold node`.
 pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::List(args) => {
@@ -121,7 +121,7 @@ pub(crate) fn run(args: &NodeArgs) -> anyhow::Result<Exit> {
     }
 }
 
-/// What decides on a node's share, as far as it was said.
+/// Builds a JSON body with the placement settings that were given.
 fn place(weight: Option<f64>, zone: Option<&str>) -> Value {
     let mut body = json!({});
     if let Some(weight) = weight {

@@ -1,4 +1,4 @@
-//! Changes of a cluster that take a while: asked for, followed to their end, told.
+//! Starts a long-running cluster operation, polls it until it ends and reports the result.
 
 use std::io::Write;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use serde_json::Value;
 use crate::client::{Client, ClientArgs, Effect};
 use crate::{Exit, say};
 
-/// Between two looks at an operation.
+/// Interval between polls of an operation.
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
 
-/// Asks for a change and follows it to its end, with a bar when a person looks on.
+/// Requests a cluster change and waits for it to finish, showing a progress bar on a terminal.
 pub(crate) fn change(
     args: &ClientArgs,
     (method, path): (&str, &str),
@@ -28,10 +28,10 @@ pub(crate) fn change(
     };
     let mut operation: Value = serde_json::from_slice(&answer.body).context("the answer")?;
     let path = format!("/v1/cluster/operations/{}", operation["id"].as_str().unwrap_or_default());
-    // At once: who reads them may want to cancel.
+    // Print warnings before waiting, so that the operator can still cancel.
     let warnings = operation["warnings"].as_array().into_iter().flatten();
     warnings.filter_map(Value::as_str).for_each(|warning| say(&format!("warning: {warning}")));
-    // It shows itself on a terminal alone.
+    // The bar is drawn only on a terminal.
     let bar = ProgressBar::new(count(&operation, "slots_total"));
     bar.set_style(ProgressStyle::with_template("{bar:40} {pos} of {len} slots{msg}, {eta} left")?);
     while operation["state"] == "running" {
@@ -71,7 +71,8 @@ fn tell(operation: &Value, is_json: bool) -> anyhow::Result<Exit> {
     Ok(if is_done { Exit::Done } else { Exit::NotDone })
 }
 
-/// How many bytes an operation has copied and how fast, to follow the number of its slots; empty if there are none, or nobody knows.
+/// Formats an operation's transferred bytes and rate as a suffix for its slot count. Returns an
+/// empty string if the total is zero or unknown.
 pub(crate) fn bytes_moved(operation: &Value) -> String {
     let bytes = |name: &str| HumanBytes(count(operation, name));
     if count(operation, "bytes_total") == 0 {

@@ -1,4 +1,4 @@
-//! `ringhold rebalance`: slots go where placement wants them.
+//! `ringhold rebalance`: moves slots to their target nodes.
 
 use clap::Args;
 use serde_json::Value;
@@ -10,14 +10,14 @@ use crate::operation::change;
 /// The flags of `rebalance`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct RebalanceArgs {
-    /// Print what would move, and move nothing
+    /// Print the plan without moving any slots
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// `ringhold rebalance`
+/// Runs `ringhold rebalance`.
 pub(crate) fn run(args: &RebalanceArgs) -> anyhow::Result<Exit> {
     if !args.dry_run {
         return change(&args.client, ("POST", "/v1/cluster/rebalance"), &[]);
@@ -26,7 +26,7 @@ pub(crate) fn run(args: &RebalanceArgs) -> anyhow::Result<Exit> {
     print_answer(&args.client, (Effect::Read, "POST"), path, &[], plan)
 }
 
-/// The plan for people: a line for each move, then all together.
+/// Formats a plan as one line per move, followed by a summary.
 fn plan(plan: &Value) -> String {
     let name = |value: &Value| value.as_str().unwrap_or("(new copies)").to_owned();
     let moves = plan["moves"].as_array().map_or(&[][..], Vec::as_slice);

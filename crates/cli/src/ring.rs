@@ -1,4 +1,4 @@
-//! `ringhold ring`: which node has what.
+//! `ringhold ring`: shows how slots and keys are distributed over the nodes.
 
 use std::fmt::Write as _;
 
@@ -9,9 +9,9 @@ use crate::Exit;
 use crate::client::{ClientArgs, Effect, encoded, print_answer};
 use crate::key::Key;
 
-/// The slots of a cluster.
+/// Number of slots in a cluster.
 const SLOTS: f64 = 16_384.0;
-/// The width of a bar that stands for all slots.
+/// Width of a full bar, in characters.
 const BAR_LEN: usize = 60;
 
 /// The flags of `ring`.
@@ -23,9 +23,9 @@ pub(crate) struct RingArgs {
 
 #[derive(Clone, Debug, Subcommand)]
 enum Action {
-    /// Print each node's share of the slots
+    /// Show each node's share of the slots
     Show(ShowArgs),
-    /// Print which nodes have a key
+    /// Show the slot of a key and the nodes that hold it
     Locate(LocateArgs),
 }
 
@@ -37,13 +37,13 @@ struct ShowArgs {
 
 #[derive(Args, Clone, Debug)]
 struct LocateArgs {
-    /// The key, as it is or as base64:…
+    /// Key, literal or as base64:…
     key: Key,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// `ringhold ring`
+/// Runs `ringhold ring`.
 pub(crate) fn run(args: &RingArgs) -> anyhow::Result<Exit> {
     match &args.action {
         Action::Show(args) => {
@@ -56,7 +56,8 @@ pub(crate) fn run(args: &RingArgs) -> anyhow::Result<Exit> {
     }
 }
 
-/// A line for each living node: its name, its share as a bar, and in numbers.
+/// Formats one line per live node: its name and its share of the primaries, as a bar and as
+/// numbers.
 fn shares(cluster: &Value) -> String {
     let nodes = cluster["nodes"].as_array().map_or(&[][..], Vec::as_slice);
     let mut text = String::new();
@@ -76,12 +77,12 @@ fn shares(cluster: &Value) -> String {
     text
 }
 
-/// A share of one as a bar.
+/// Draws a fraction between 0 and 1 as a bar.
 pub(crate) fn bar(share: f64) -> String {
     (0..BAR_LEN).take_while(|&idx| (idx as f64) < share * BAR_LEN as f64).map(|_| '█').collect()
 }
 
-/// The slot of a key, its primary and its other copies.
+/// Formats a key's slot, primary and backups.
 fn location(location: &Value) -> String {
     let node = |node: &Value| {
         let text = |value: &Value| value.as_str().unwrap_or("none").to_owned();

@@ -1,4 +1,4 @@
-//! `ringhold serve`: a cache on this machine, until it is told to stop.
+//! `ringhold serve`: runs a cache node until it receives a stop signal.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,127 +17,139 @@ use signal_hook::iterator::Signals;
 
 use crate::{Exit, say};
 
-/// The flags of `serve`. Each can also be given in the environment as `RINGHOLD_…`, or in the file that
-/// `--config` names; a flag wins over the environment, the environment over the file.
+/// The flags of `serve`. A setting can also come from a `RINGHOLD_…` environment variable or from
+/// the `--config` file. Flags override the environment, which overrides the file.
 #[derive(Args, Clone, Debug, Default)]
 pub(crate) struct ServeArgs {
-    /// Addresses for HTTP: ADDRESS:PORT or unix:PATH, separated by commas [default: 127.0.0.1:7380]
+    /// HTTP listen addresses, comma-separated: ADDRESS:PORT or unix:PATH [default: 127.0.0.1:7380]
     #[arg(long, env = "RINGHOLD_HTTP", value_delimiter = ',', value_name = "ADDRESS")]
     http: Option<Vec<ListenAddress>>,
-    /// Addresses for RESP, the protocol of Redis clients [default: 127.0.0.1:7379]
+    /// Listen addresses for Redis (RESP) clients in single-server mode [default: 127.0.0.1:7379]
     #[arg(long, env = "RINGHOLD_RESP", value_delimiter = ',', value_name = "ADDRESS")]
     resp: Option<Vec<ListenAddress>>,
-    /// Addresses for Redis clients that know of clusters, which ask the node that has a key [default: 127.0.0.1:7389]
+    /// Listen addresses for Redis Cluster clients, which route each key to its node [default:
+    /// 127.0.0.1:7389]
     #[arg(long, env = "RINGHOLD_RESP_CLUSTER", value_delimiter = ',', value_name = "ADDRESS")]
     resp_cluster: Option<Vec<ListenAddress>>,
-    /// The node's name [default: host name and port: that of --http, else of --resp, else of --peer; if none is fixed, a number
-    /// for --data-dir, else the process id]
+    /// Node name, unique in the cluster [default: the host name plus the first fixed port of
+    /// --http, --resp or --peer; with no fixed port, plus a hash of --data-dir or the process id]
     #[arg(long, env = "RINGHOLD_NODE", value_name = "NAME")]
     node: Option<String>,
-    /// Address for other nodes of the cluster; port 0 takes a free one [default: 127.0.0.1:7381]
+    /// Listen address for other nodes; port 0 picks a free port [default: 127.0.0.1:7381]
     #[arg(long, env = "RINGHOLD_PEER", value_name = "ADDRESS")]
     peer: Option<ListenAddress>,
-    /// What other nodes are told to dial instead [default: where --peer listens]
+    /// Address that other nodes use to connect to this node [default: the --peer address]
     #[arg(long, env = "RINGHOLD_ANNOUNCE_PEER", value_name = "HOST:PORT")]
     announce_peer: Option<String>,
-    /// Join the cluster of these nodes, separated by commas; their --peer addresses [default: found a new one]
+    /// The --peer addresses of nodes to join, comma-separated [default: start a new cluster]
     #[arg(long, env = "RINGHOLD_JOIN", value_delimiter = ',', value_name = "HOST:PORT")]
     join: Option<Vec<String>>,
-    /// With --join: found the cluster if none of those nodes has one, so that all can be started alike
+    /// With --join: start a new cluster if none of those nodes has one, so that all nodes can use
+    /// the same flags
     #[arg(long, env = "RINGHOLD_BOOTSTRAP", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
     bootstrap: Option<bool>,
-    /// Once, for the node that decided alone: go on by the log in --data-dir although the other nodes say nothing. They must be gone
+    /// Start the sole voter from the log in --data-dir although no peer responds. Use once, and
+    /// only if the other nodes are gone
     #[arg(long)]
     force_alone: bool,
-    /// A file with the secret that all nodes of the cluster have: at least 16 random bytes
+    /// File with the secret shared by all nodes of the cluster: at least 16 random bytes
     #[arg(long, env = "RINGHOLD_SECRET_FILE", value_name = "FILE")]
     secret_file: Option<PathBuf>,
-    /// Keep this node's part of the cluster's log in this directory [default: in memory]
+    /// Directory for the cluster metadata log; entries are never written there [default: keep the
+    /// log in memory]
     #[arg(long, env = "RINGHOLD_DATA_DIR", value_name = "DIRECTORY")]
     data_dir: Option<PathBuf>,
-    /// If the log in --data-dir is damaged or another cluster's, set it aside and join as a new node
+    /// If the log in --data-dir is damaged or belongs to another cluster, set it aside and join as
+    /// a new node
     #[arg(long, env = "RINGHOLD_REJOIN_EMPTY", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
     rejoin_empty: Option<bool>,
-    /// Copies of each entry, on as many nodes [default: 2, or what the joined cluster has]
+    /// Replicas per slot, including the primary, 1 to 8 [default: 2, or the joined cluster's
+    /// setting]
     #[arg(long, env = "RINGHOLD_REPLICAS", value_name = "COUNT")]
     replicas: Option<u8>,
-    /// Refuse writes while there are fewer copies [default: 1, or what the joined cluster has]
+    /// Reject writes to a slot with fewer in-sync replicas than this [default: 1, or the joined
+    /// cluster's setting]
     #[arg(long, env = "RINGHOLD_MIN_INSYNC", value_name = "COUNT")]
     min_insync: Option<u8>,
-    /// What this node shares its fate with, as a rack: copies are kept in different zones
+    /// This node's failure domain, such as a rack; replicas are placed in different zones
     #[arg(long, env = "RINGHOLD_ZONE", value_name = "NAME")]
     zone: Option<String>,
-    /// This node's part of the data beside others', 0.01 to 100 [default: 1]
+    /// This node's relative share of the data, 0.01 to 100 [default: 1]
     #[arg(long, env = "RINGHOLD_WEIGHT", value_name = "NUMBER")]
     weight: Option<f64>,
-    /// Vote and hold no data: with it a cluster of two nodes survives the death of either
+    /// Vote but hold no data, so that a cluster with two data nodes survives the failure of either
     #[arg(long, env = "RINGHOLD_WITNESS", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
     witness: Option<bool>,
-    /// Hold no data before the node is added: ringhold node add
+    /// Join the cluster but hold no data until added with `ringhold node add`
     #[arg(long, env = "RINGHOLD_STANDBY", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
     standby: Option<bool>,
-    /// Memory for entries, as 512MiB or 2GiB [default: what the cluster says, or half of the machine's]
+    /// Memory for entries, such as 512MiB or 2GiB [default: the cluster's memory setting, or half
+    /// of the machine's memory]
     #[arg(long, env = "RINGHOLD_MEMORY", value_name = "AMOUNT")]
     memory: Option<ByteCount>,
-    /// The longest value, as 1MiB; at most 512MiB and an eighth of the memory [default: 8MiB]
+    /// Maximum value size, such as 1MiB; at most 512MiB and 1/8 of --memory [default: 8MiB]
     #[arg(long, env = "RINGHOLD_MAX_VALUE", value_name = "AMOUNT")]
     max_value: Option<ByteCount>,
-    /// Worker threads [default: one per core]
+    /// Number of worker threads [default: one per core]
     #[arg(long, env = "RINGHOLD_THREADS", value_name = "COUNT")]
     threads: Option<usize>,
-    /// A file with the clients' passwords, one per line, plain or sha256:DIGITS
+    /// File with client passwords, one per line, in plain text or as sha256:HEX
     #[arg(long, env = "RINGHOLD_PASSWORD_FILE", value_name = "FILE")]
     password_file: Option<PathBuf>,
-    /// Listen beyond this machine although no password is set
+    /// Allow listening on non-local addresses without --password-file or --secret-file
     #[arg(long, env = "RINGHOLD_INSECURE", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
     insecure: Option<bool>,
-    /// RESP commands to answer as unknown, separated by commas
+    /// Redis commands to reject as unknown, comma-separated
     #[arg(long, env = "RINGHOLD_DISABLE_COMMAND", value_delimiter = ',', value_name = "NAME")]
     disable_command: Option<Vec<String>>,
-    /// Names by which HTTP clients may address this node, separated by commas
+    /// Additional host names that HTTP clients may use for this node, comma-separated
     #[arg(long, env = "RINGHOLD_SERVER_NAME", value_delimiter = ',', value_name = "NAME")]
     server_name: Option<Vec<String>>,
-    /// The most client connections at a time [default: 11000]
+    /// Maximum number of client connections [default: 11000]
     #[arg(long, env = "RINGHOLD_MAX_CONNECTIONS", value_name = "COUNT")]
     max_connections: Option<usize>,
-    /// Stop reading while all connections together hold so much of requests and answers [default: 64MiB]
+    /// Pause reading when the requests and replies buffered for all clients reach this size
+    /// [default: 64MiB]
     #[arg(long, env = "RINGHOLD_MAX_IN_FLIGHT", value_name = "AMOUNT")]
     max_in_flight: Option<ByteCount>,
-    /// Close connections without a request for so many seconds; 0: never [default: 0]
+    /// Close a connection after this many seconds without a request; 0 means never [default: 0]
     #[arg(long, env = "RINGHOLD_IDLE_TIMEOUT", value_name = "SECONDS")]
     idle_timeout: Option<u64>,
-    /// A stop waits so many seconds for other nodes to take over, and then for requests under way [default: 30]
+    /// Seconds that a graceful stop waits for other nodes to take over, and then for requests in
+    /// flight [default: 30]
     #[arg(long, env = "RINGHOLD_DRAIN_TIMEOUT", value_name = "SECONDS")]
     drain_timeout: Option<u64>,
-    /// A stop waits for other nodes to serve what this one does, not for new copies of it; false: for both [default: false]
+    /// On a graceful stop, wait only for other nodes to take over, not for replacement replicas
+    /// [default: false]
     #[arg(long, env = "RINGHOLD_FAST_DRAIN", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
     fast_drain: Option<bool>,
-    /// Serve many clients with one system call where the system allows it; false: each with its own [default: true]
+    /// Batch the socket calls of many clients with `io_uring`, if the kernel allows it [default:
+    /// true]
     #[arg(long, env = "RINGHOLD_IO_URING", value_name = "true|false", num_args = 0..=1)]
     #[arg(require_equals = true, default_missing_value = "true", value_parser = on_or_off)]
     io_uring: Option<bool>,
-    /// A configuration file (TOML; keys are the flags' names)
+    /// TOML configuration file, with the flag names as keys
     #[arg(long, env = "RINGHOLD_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Stop when the process that started this one has ended, however that was
+    /// Stop when the parent process exits, even if it is killed
     #[arg(long, hide = true)]
     ends_with_parent: bool,
 }
 
 impl ServeArgs {
-    /// The configuration file, if there is one.
+    /// Returns the path of the configuration file, if one was given.
     pub(crate) fn config(&self) -> Option<&Path> {
         self.config.as_deref()
     }
 }
 
-/// Reads whether something is on.
+/// Parses the value of a boolean flag.
 fn on_or_off(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
@@ -146,11 +158,11 @@ fn on_or_off(text: &str) -> Result<bool, String> {
     }
 }
 
-/// Serves until a signal says to stop.
+/// Runs a node until it receives a stop signal.
 ///
 /// # Errors
 ///
-/// When the settings are not valid or the node cannot start; the message says what to change.
+/// Fails if the settings are invalid or the node cannot start. The message names the fix.
 pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     if args.ends_with_parent {
         let signal = Some(rustix::process::Signal::TERM);
@@ -162,7 +174,8 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     check(&settings, config.as_deref())?;
     let mut signals = Signals::new([SIGTERM, SIGINT]).context("signals cannot be received")?;
     warn_of_descriptors(&settings);
-    // Until the node serves there is nothing to be ended in order, and it may wait long for others.
+    // During startup a signal terminates the process at once: there is nothing to drain yet, and
+    // joining can take a long time.
     let is_starting = Arc::new(AtomicBool::new(true));
     for signal in [SIGTERM, SIGINT] {
         signal_hook::flag::register_conditional_default(signal, Arc::clone(&is_starting))
@@ -205,12 +218,15 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     Ok(if is_stopped { Exit::Done } else { Exit::NotDone })
 }
 
-/// Waits for a signal, or until the cluster lets the node go, or for the end of its membership, and tells its operator what is to be known meanwhile.
+/// Logs membership notices until the node must stop or restart.
+///
+/// Returns the reason if the node's membership ended. Returns `None` on a signal, or when the
+/// cluster has released the node.
 fn watch(node: &Node, signals: &mut Signals) -> anyhow::Result<Option<Arc<MembershipEnd>>> {
     let (membership, waiting) = (node.membership(), signals.handle());
     let watch = std::thread::Builder::new().name("membership".to_owned()).spawn(move || {
         while let Some(notice) = membership.next() {
-            // The wait below ends with either of the first two.
+            // Closing the handle ends the wait for signals below.
             if let Notice::Ended(why) = notice {
                 waiting.close();
                 return Some(why);
@@ -227,22 +243,22 @@ fn watch(node: &Node, signals: &mut Signals) -> anyhow::Result<Option<Arc<Member
     if signals.forever().next().is_some() {
         return Ok(None);
     }
-    // The next ones are heard before the last ones are looked at: none is missed.
+    // Register the new handlers before checking the old ones, so that no signal is missed.
     let next = Signals::new([SIGTERM, SIGINT]).context("signals cannot be received")?;
     let is_told = std::mem::replace(signals, next).pending().next().is_some();
     Ok(watch.join().ok().flatten().filter(|_| !is_told))
 }
 
-/// Ends a node whose membership is over, and starts one without data in its place, at the same addresses.
+/// Stops a node whose membership has ended and starts an empty node at the same addresses.
 fn start_anew(node: Node, settings: &mut Settings) -> anyhow::Result<Node> {
     let others = node.cluster().nodes.into_iter().filter(|other| other.is_alive && !other.is_self);
     let known: Vec<String> = others.flat_map(|other| other.peer).collect();
     if !known.is_empty() {
         settings.join = known;
     }
-    // Others are there, in reach or not.
+    // The cluster exists even if it is unreachable, so never bootstrap another one.
     settings.alone = Alone::Waits;
-    // These are the cluster's by now.
+    // Adopt the cluster's current replication settings.
     (settings.replicas, settings.insync_min) = (None, None);
     (settings.http, settings.resp) = (node.http().to_vec(), node.resp().to_vec());
     settings.resp_cluster = node.resp_cluster().to_vec();
@@ -256,7 +272,7 @@ fn start_anew(node: Node, settings: &mut Settings) -> anyhow::Result<Node> {
     Ok(Node::start(settings)?)
 }
 
-/// Waits until every worker has ended, at most for `within`; whether they have.
+/// Waits up to `within` for all workers to exit and returns whether they did.
 fn await_stopped(node: &Node, within: Duration) -> bool {
     let step = Duration::from_millis(20);
     let mut waited = Duration::ZERO;
@@ -267,7 +283,8 @@ fn await_stopped(node: &Node, within: Duration) -> bool {
     node.is_stopped()
 }
 
-/// Leaves the cluster, then the clients, each within the time; whether nothing was cut off.
+/// Hands over the node's slots and then drains its clients, allowing `drain_timeout` for each step.
+/// Returns whether both finished in time.
 fn leave(node: Node, drain_timeout: Duration) -> bool {
     let is_handed_over = node.hand_over(drain_timeout);
     if !is_handed_over {
@@ -288,7 +305,7 @@ fn leave(node: Node, drain_timeout: Duration) -> bool {
     is_handed_over && is_stopped
 }
 
-/// Sets the memory of entries to what was told; if nothing was, the cluster may say something.
+/// Applies an explicit memory limit. Without one, a data node follows the cluster's setting.
 fn set_memory(settings: &mut Settings, told: Option<ByteCount>) {
     match told {
         Some(ByteCount(memory)) => settings.memory = memory,
@@ -297,7 +314,7 @@ fn set_memory(settings: &mut Settings, told: Option<ByteCount>) {
     }
 }
 
-/// The effective settings.
+/// Merges the flags, the environment, the configuration file and the defaults.
 pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<Settings> {
     let file = match &args.config {
         Some(path) => SettingsFile::read(path)?,
@@ -337,7 +354,7 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<Settings> {
     settings.weight = args.weight.or(file.weight).unwrap_or(settings.weight);
     settings.is_standby = args.standby.or(file.standby).unwrap_or(false);
     if args.witness.or(file.witness).unwrap_or(false) {
-        // Unless it is told otherwise it takes as little as it can.
+        // A witness defaults to minimal memory and one thread.
         (settings.duty, settings.memory, settings.threads) = (Duty::Witness, MEMORY_MIN, 1);
     }
     set_memory(&mut settings, args.memory.or(file.memory));
@@ -371,10 +388,11 @@ pub(crate) fn settings(args: ServeArgs) -> anyhow::Result<Settings> {
     Ok(settings)
 }
 
-/// The name of a node that was given none: the host's, and what tells the node from others there.
+/// Returns the default node name: the host name plus a suffix that is unique on that host.
 ///
-/// That is the first port which is the same at each start. Without one it is the data directory, which is one node's and knows
-/// it by its name, so that the node gets that again; else the process.
+/// The suffix is the first fixed port. Without one it is a hash of the data directory, because the
+/// directory records the node's name and the name must survive a restart. Without a data directory
+/// it is the process id.
 fn default_name(host: &str, settings: &Settings) -> String {
     let fixed_port = |address: &ListenAddress| match address {
         ListenAddress::Tcp(address) => Some(address.port()).filter(|port| *port != 0),
@@ -388,7 +406,7 @@ fn default_name(host: &str, settings: &Settings) -> String {
     }
 }
 
-/// A number for a path that is the same in every build: FNV-1a of its absolute form.
+/// Returns the FNV-1a hash of the absolute path, which is stable across builds.
 fn fingerprint(path: &Path) -> u64 {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     path.as_os_str().as_encoded_bytes().iter().fold(0xCBF2_9CE4_8422_2325, |hash, byte| {
@@ -396,7 +414,8 @@ fn fingerprint(path: &Path) -> u64 {
     })
 }
 
-/// Checks the effective settings; what is wrong in the file `config` is told with its line.
+/// Validates the effective settings. If the invalid value comes from the file `config`, the error
+/// includes its line number.
 pub(crate) fn check(effective: &Settings, config: Option<&Path>) -> anyhow::Result<()> {
     let Err(error) = effective.check() else { return Ok(()) };
     let Some(path) = config else { return Err(error.into()) };
@@ -408,7 +427,7 @@ pub(crate) fn check(effective: &Settings, config: Option<&Path>) -> anyhow::Resu
     }
 }
 
-/// The memory of the machine, or of the control group if that has a lower limit, in bytes.
+/// Returns the machine's memory in bytes, or the cgroup's limit if that is lower.
 pub(crate) fn machine_memory() -> u64 {
     let info = rustix::system::sysinfo();
     let machine = info.totalram.saturating_mul(u64::from(info.mem_unit));
@@ -418,13 +437,13 @@ pub(crate) fn machine_memory() -> u64 {
         .fold(machine, u64::min)
 }
 
-/// Raises the limit of open files to what the connections need, and says so when that is not allowed.
+/// Raises the open file limit to cover `--max-connections`, and warns if it cannot.
 fn warn_of_descriptors(settings: &Settings) {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
     let connections = settings.connections_max;
     let listeners = settings.http.len() + settings.resp.len() + settings.resp_cluster.len();
-    // A worker has its listeners, a poll with what wakes it, and its queue of system calls.
+    // Each worker needs its listeners, an epoll instance, a waker and an `io_uring`.
     let own = settings.threads.saturating_mul(listeners + 3).saturating_add(64);
     let needed = u64::try_from(connections.saturating_add(own)).unwrap_or(u64::MAX);
     let now = getrlimit(Resource::Nofile);

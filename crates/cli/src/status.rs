@@ -1,4 +1,4 @@
-//! `ringhold status`: what a node says of itself. `ringhold version`, `ringhold completions`.
+//! `ringhold status`, `ringhold version` and `ringhold completions`.
 
 use std::io::Write;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::client::{Client, ClientArgs, Effect};
 use crate::operation::bytes_moved;
 use crate::ring::bar;
 
-/// So many slots are shown.
+/// Maximum number of slots in the `--load` table.
 const SLOTS_SHOWN: usize = 10;
 
 /// The flags of `status`.
@@ -22,7 +22,7 @@ const SLOTS_SHOWN: usize = 10;
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     client: ClientArgs,
-    /// Tell what the requests on each node and slot cost
+    /// Show the load on each node and on the busiest slots
     #[arg(long)]
     load: bool,
 }
@@ -38,11 +38,11 @@ pub(crate) struct VersionArgs {
 /// The flags of `completions`.
 #[derive(Args, Clone, Debug)]
 pub(crate) struct CompletionsArgs {
-    /// Shell to complete for
+    /// Shell to generate the script for
     shell: Shell,
 }
 
-/// `ringhold status`
+/// Runs `ringhold status`.
 pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
     let client = Client::new(&args.client)?;
     if args.load {
@@ -96,7 +96,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// `ringhold status --load`
+/// Runs `ringhold status --load`.
 fn load(client: &Client, is_json: bool) -> anyhow::Result<Exit> {
     let answer = match client.send(Effect::Read, "GET", "/v1/cluster/load?slots=10", &[], &[])? {
         Ok(answer) => answer,
@@ -108,7 +108,7 @@ fn load(client: &Client, is_json: bool) -> anyhow::Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// Nodes, and below them the slots that take most processor time.
+/// Formats the load of each node, followed by the slots that use the most CPU time.
 fn tables_of_load(load: &Value) -> String {
     let head =
         ["CPU %", "READS/s", "WRITES/s", "MISSES/s", "SENT ON/s", "IN kB/s", "OUT kB/s", "MiB"];
@@ -152,7 +152,7 @@ fn tables_of_load(load: &Value) -> String {
     rows.into_iter().map(line).chain([note]).chain(untold).collect()
 }
 
-/// What goes on, whichever node began it.
+/// Returns the cluster's running operations, regardless of which node started them.
 fn running_operations(client: &Client) -> Vec<Value> {
     let mut answer = client.ask("/v1/cluster/operations").unwrap_or_default();
     let Value::Array(mut operations) = answer["operations"].take() else { return Vec::new() };
@@ -160,7 +160,7 @@ fn running_operations(client: &Client) -> Vec<Value> {
     operations
 }
 
-/// A line with a bar for an operation that goes on.
+/// Formats a running operation as a line with a progress bar.
 fn progress(operation: &Value) -> String {
     let number = |name: &str| operation[name].as_u64().unwrap_or(0);
     let (done, total) = (number("slots_done"), number("slots_total"));
@@ -173,7 +173,7 @@ fn progress(operation: &Value) -> String {
     format!("{name:<16} {bar} {done} of {total} slots{}{left}\n", bytes_moved(operation))
 }
 
-/// The nodes of a cluster below their headings, each column as wide as it has to be; without those that were removed.
+/// Formats the cluster's nodes as an aligned table, omitting removed nodes.
 pub(crate) fn table_of_nodes(cluster: &Value) -> String {
     let nodes = cluster["nodes"].as_array().into_iter().flatten();
     let nodes = nodes.filter(|node| node["state"] != "removed");
@@ -191,7 +191,7 @@ pub(crate) fn table_of_nodes(cluster: &Value) -> String {
     rows.iter().map(line).collect()
 }
 
-/// What a line says of a node of the cluster.
+/// Returns the table cells for one node.
 fn row(node: &Value) -> [String; 6] {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let state = if node["alive"] == true { text(&node["state"]) } else { "dead".to_owned() };
@@ -207,7 +207,7 @@ fn row(node: &Value) -> [String; 6] {
     ]
 }
 
-/// `ringhold version`
+/// Runs `ringhold version`.
 pub(crate) fn version(args: &VersionArgs) -> anyhow::Result<Exit> {
     let version = env!("CARGO_PKG_VERSION");
     let target = format!("{}-{}", std::env::consts::ARCH, std::env::consts::OS);
@@ -221,9 +221,9 @@ pub(crate) fn version(args: &VersionArgs) -> anyhow::Result<Exit> {
     Ok(Exit::Done)
 }
 
-/// `ringhold completions`: a script for the shell.
+/// Runs `ringhold completions`.
 pub(crate) fn completions(args: &CompletionsArgs) -> anyhow::Result<Exit> {
-    // Written here and not by the generator, which panics when nobody reads.
+    // Generate into a buffer, because the generator panics on a broken pipe.
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Cli::command(), "ringhold", &mut script);
     std::io::stdout().lock().write_all(&script).context(crate::STDOUT)?;

@@ -1,4 +1,4 @@
-//! The check against one that tries every order.
+//! Compares the zone-based check with a brute-force search over all orders.
 
 use super::{ABSENT, Kind, Operation, Register};
 use std::time::Duration;
@@ -8,10 +8,11 @@ fn operation(kind: Kind, value: u64, start: u64, end: Option<u64>) -> Operation 
     Operation { kind, value, start: time(start), end: end.map(time) }
 }
 
-/// Whether some order of `left` explains a register that now holds `value`.
+/// Returns whether some order of the operations in `left` is valid for a register that holds
+/// `value`.
 fn has_order(value: u64, left: &[Operation]) -> bool {
     if left.iter().all(|it| it.end.is_none()) {
-        return true; // they need not have happened
+        return true; // In-doubt writes may never take effect.
     }
     (0..left.len()).any(|idx| {
         let next = left[idx];
@@ -22,7 +23,7 @@ fn has_order(value: u64, left: &[Operation]) -> bool {
     })
 }
 
-/// A generator of small numbers (Marsaglia, "Xorshift RNGs", 2003).
+/// A xorshift random number generator (Marsaglia, "Xorshift RNGs", 2003).
 struct Numbers(u64);
 
 impl Numbers {

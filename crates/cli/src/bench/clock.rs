@@ -1,4 +1,4 @@
-//! The one place where the load generator reads the time and waits for it.
+//! The load generator's only source of time and timers.
 
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
@@ -11,18 +11,19 @@ use rustix::time::{
     timerfd_settime,
 };
 
-/// The present instant.
+/// Returns the current time.
 #[expect(clippy::disallowed_methods, reason = "the one place where real time enters")]
 pub(crate) fn now() -> Instant {
     Instant::now()
 }
 
-/// Wakes an event loop to some microseconds: the wait of epoll itself is exact to a millisecond only.
+/// A timerfd that wakes an event loop with microsecond precision. An epoll timeout has only
+/// millisecond precision.
 #[derive(Debug)]
 pub(crate) struct Alarm(OwnedFd);
 
 impl Alarm {
-    /// An alarm that is not set, whose events have this token.
+    /// Creates a disarmed timer and registers it under `token`.
     pub(crate) fn new(registry: &Registry, token: Token) -> io::Result<Self> {
         let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
         let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
@@ -30,9 +31,9 @@ impl Alarm {
         Ok(Self(timer))
     }
 
-    /// Sets it, in place of what was set before.
+    /// Arms the timer to fire once after `after`, replacing any earlier deadline.
     pub(crate) fn set(&self, after: Duration) -> io::Result<()> {
-        // Zero would take it back.
+        // A zero duration would disarm the timer.
         let after = Timespec::try_from(after.max(Duration::from_nanos(1)));
         let value = after.map_err(|_| io::Error::from(io::ErrorKind::InvalidInput))?;
         let once = Itimerspec { it_interval: Timespec::default(), it_value: value };

@@ -1,7 +1,8 @@
-//! One loaded connection: a batch going out, requests that wait, the start of an answer.
+//! One benchmark connection: its outgoing batch, its requests in flight and any partial reply.
 //!
-//! Readiness is edge-triggered. A read that does not fill the buffer has emptied the socket, and the
-//! next byte raises a new edge (epoll(7), question 9), so no read is spent on `WouldBlock`.
+//! Readiness is edge-triggered. A read that does not fill the buffer has drained the socket, and
+//! the next byte raises a new edge (epoll(7), question 9). No extra read is needed to get
+//! `WouldBlock`.
 
 use std::collections::VecDeque;
 use std::io::{ErrorKind, Read, Write};
@@ -16,26 +17,26 @@ use ringhold_wire::resp::reply::{Decoder, Item, Limits};
 use crate::bench::protocol::{Codec, Operation, Progress, Sink, Waiting};
 use crate::bench::tally::Tally;
 
-/// How long opening a connection and its greeting may take.
+/// Timeout for connecting, and for the reply to the greeting.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// What a greeting may be answered with: a line.
+/// Decoder limits for the reply to the greeting, which is a single line.
 const GREETING_LIMITS: Limits = Limits { bulk_len_max: 1024, elements_max: 0 };
 
-/// A connection and what is under way on it.
+/// A connection and its requests in flight.
 #[derive(Debug)]
 pub(crate) struct Connection {
     stream: TcpStream,
     out: Vec<u8>,
-    /// How much of `out` is sent.
+    /// Number of bytes of `out` already sent.
     sent_len: usize,
-    /// The beginning of an answer whose rest has not come.
+    /// The bytes received so far of an incomplete reply.
     partial: Vec<u8>,
     progress: Progress,
-    /// Requests without an answer, oldest first.
+    /// Requests awaiting a reply, oldest first.
     pub(crate) waiting: VecDeque<Waiting>,
 }
 
-/// Opens a connection to `address`, shows the greeting and waits for its answer.
+/// Connects to `address`, sends `greeting` if it is not empty, and waits for the reply.
 pub(crate) fn open(address: SocketAddr, greeting: &[u8]) -> anyhow::Result<std::net::TcpStream> {
     let mut stream = std::net::TcpStream::connect_timeout(&address, OPEN_TIMEOUT)
         .with_context(|| format!("no connection to {address}"))?;
@@ -64,7 +65,7 @@ pub(crate) fn open(address: SocketAddr, greeting: &[u8]) -> anyhow::Result<std::
 }
 
 impl Connection {
-    /// Opens one and registers it as `token`.
+    /// Opens a connection and registers it under `token`.
     pub(crate) fn open(
         address: SocketAddr,
         codec: &Codec,
@@ -83,23 +84,23 @@ impl Connection {
         })
     }
 
-    /// Adds a request to the batch.
+    /// Appends a request to the outgoing batch.
     pub(crate) fn push(&mut self, codec: &Codec, number: u64, operation: Operation, since_ns: u64) {
         let previous = if self.out.is_empty() { None } else { self.waiting.back_mut() };
         codec.request(number, operation, previous, &mut self.out);
         self.waiting.push_back(Waiting { number, since_ns, operation, is_last: true });
     }
 
-    /// Whether the last batch has left, so that a next one may be begun.
+    /// Returns whether the outgoing batch has been sent completely.
     pub(crate) fn is_idle_out(&self) -> bool {
         self.out.is_empty()
     }
 
-    /// Sends what the socket takes of the batch; the rest goes with the next writable event.
+    /// Sends as much of the batch as the socket accepts. The next writable event sends the rest.
     ///
     /// # Errors
     ///
-    /// A name for what went wrong; the connection is of no more use.
+    /// Returns the error label for the report. The connection is then unusable.
     pub(crate) fn send(&mut self) -> Result<(), &'static str> {
         while self.sent_len < self.out.len() {
             match self.stream.write(&self.out[self.sent_len..]) {
@@ -115,12 +116,14 @@ impl Connection {
         Ok(())
     }
 
-    /// Reads and checks what has come, by way of `buffer`. With `is_ending` it reads up to the end:
-    /// one event told of the last bytes and of the end together, and there will be no other.
+    /// Reads into `buffer` and verifies all complete replies.
+    ///
+    /// With `is_ending`, reads until end of stream: a single event reported both the last bytes and
+    /// the close, so no further event will come.
     ///
     /// # Errors
     ///
-    /// A name for what went wrong; the connection is of no more use.
+    /// Returns the error label for the report. The connection is then unusable.
     pub(crate) fn receive(
         &mut self,
         codec: &Codec,
@@ -159,9 +162,9 @@ impl Connection {
         }
     }
 
-    /// Takes the connection out of `registry`. Its requests stay unanswered; returns how many.
+    /// Deregisters the connection and returns the number of requests left without a reply.
     pub(crate) fn close(&mut self, registry: &Registry) -> u64 {
-        // The socket is dropped right after, which deregisters it as well.
+        // Ignore errors: the socket is dropped next, which also deregisters it.
         drop(registry.deregister(&mut self.stream));
         u64::try_from(self.waiting.len()).unwrap_or(u64::MAX)
     }

@@ -1,73 +1,75 @@
-//! Which key is next, and its bytes.
+//! Key selection and formatting.
 //!
-//! Keys are numbers written into a pattern such as `key:%012d`, all of one length, so that a request is
-//! a copy of a template with its digits overwritten. Zipf's law is sampled exactly and without
-//! tables by rejection inversion: W. Hörmann, G. Derflinger, "Rejection-inversion to generate
-//! variates from monotone discrete distributions", ACM TOMACS 6 (1996).
+//! A key is a number formatted into a pattern such as `key:%012d`. All keys have the same length,
+//! so a request is a copy of a template with the digits overwritten.
+//!
+//! The Zipf distribution is sampled exactly, without tables, by rejection inversion: W. Hörmann, G.
+//! Derflinger, "Rejection-inversion to generate variates from monotone discrete distributions", ACM
+//! TOMACS 6 (1996).
 
 use anyhow::{Context, bail};
 
-/// A small generator (`SplitMix64`: Steele, Lea, Flood, OOPSLA 2014).
+/// A `SplitMix64` random number generator (Steele, Lea, Flood, OOPSLA 2014).
 #[derive(Clone, Debug)]
 pub(crate) struct Random {
     state: u64,
 }
 
 impl Random {
-    /// A generator whose whole output is a function of `seed`.
+    /// Creates a generator whose output depends only on `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub(crate) fn bits(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         mix(self.state)
     }
 
-    /// A number in `0..bound`; 0 when `bound` is 0.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         let wide = u128::from(self.bits()) * u128::from(bound);
         u64::try_from(wide >> 64).unwrap_or(0)
     }
 
-    /// A number in `[0, 1)` with 53 random bits.
+    /// Returns a number in `[0, 1)` with 53 random bits.
     pub(crate) fn unit(&mut self) -> f64 {
         unit(self.bits())
     }
 }
 
-/// The finalizer of `SplitMix64`: spreads a number over 64 bits, one to one.
+/// Applies the `SplitMix64` finalizer, a bijective 64-bit hash.
 pub(crate) fn mix(number: u64) -> u64 {
     let z = (number ^ (number >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
     let z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
     z ^ (z >> 31)
 }
 
-/// The top 53 of `bits` as a number in `[0, 1)`.
+/// Converts the top 53 bits of `bits` to a number in `[0, 1)`.
 pub(crate) fn unit(bits: u64) -> f64 {
     (bits >> 11) as f64 / (1u64 << 53) as f64
 }
 
-/// Draws key numbers in `0..count`, number 0 the most popular.
+/// A distribution of key numbers in `0..count`. With skew, key 0 is the most popular.
 #[derive(Clone, Debug)]
 pub(crate) enum Sampler {
-    /// Every key alike.
+    /// All keys are equally likely.
     Uniform {
-        /// How many keys there are.
+        /// Number of keys.
         count: u64,
     },
-    /// The key of rank r with probability proportional to `r^-s`.
+    /// The key of rank `r` has a probability proportional to `r^-s`.
     Zipf(Zipf),
 }
 
 impl Sampler {
-    /// A sampler of `count` keys; `skew` 0 is uniform.
+    /// Creates a sampler over `count` keys. A `skew` of 0 gives the uniform distribution.
     pub(crate) fn new(count: u64, skew: f64) -> Self {
         if skew > 0.0 { Self::Zipf(Zipf::new(count, skew)) } else { Self::Uniform { count } }
     }
 
-    /// The number of the next key.
+    /// Draws the next key number.
     pub(crate) fn draw(&self, random: &mut Random) -> u64 {
         match self {
             Self::Uniform { count } => random.below(*count),
@@ -76,20 +78,20 @@ impl Sampler {
     }
 }
 
-/// Zipf's law over ranks `1..=count`.
+/// The Zipf distribution over ranks `1..=count`.
 #[derive(Clone, Debug)]
 pub(crate) struct Zipf {
     count: u64,
     exponent: f64,
-    /// The hat's integral at its two ends.
+    /// The integral of the hat function at the two ends of the range.
     integral_first: f64,
     integral_last: f64,
-    /// Below this distance from the rank a draw is accepted without computing the hat.
+    /// A draw within this distance of its rank is accepted without evaluating the hat function.
     shortcut: f64,
 }
 
 impl Zipf {
-    /// The law with `exponent` over `count` ranks.
+    /// Creates the distribution with `exponent` over `count` ranks.
     pub(crate) fn new(count: u64, exponent: f64) -> Self {
         let mut law =
             Self { count, exponent, integral_first: 0.0, integral_last: 0.0, shortcut: 0.0 };
@@ -99,7 +101,7 @@ impl Zipf {
         law
     }
 
-    /// A rank in `1..=count`.
+    /// Draws a rank in `1..=count`.
     pub(crate) fn draw(&self, random: &mut Random) -> u64 {
         loop {
             let span = self.integral_first - self.integral_last;
@@ -137,33 +139,33 @@ fn nearest(x: f64) -> u64 {
     (x + 0.5) as u64
 }
 
-/// `(e^x - 1) / x`, by its series near 0.
+/// Computes `(e^x - 1) / x`, using the Taylor series near 0.
 fn exp_m1_over(x: f64) -> f64 {
     if x.abs() > 1e-8 { x.exp_m1() / x } else { 1.0 + x * 0.5 }
 }
 
-/// `ln(1 + x) / x`, by its series near 0.
+/// Computes `ln(1 + x) / x`, using the Taylor series near 0.
 fn ln_1p_over(x: f64) -> f64 {
     if x.abs() > 1e-8 { x.ln_1p() / x } else { 1.0 - x * 0.5 }
 }
 
-/// A key with room for its number: bytes of one length for every number.
+/// A key template with a fixed-width field for the key number.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub(crate) struct KeyPattern {
-    /// The key of number 0.
+    /// The key for number 0.
     pub(crate) zero: Vec<u8>,
-    /// Where the digits end.
+    /// Offset just past the last digit.
     pub(crate) digits_end: usize,
-    /// How many digits there are.
+    /// Width of the number field, in digits.
     pub(crate) digits_count: usize,
 }
 
 impl KeyPattern {
-    /// Reads a pattern with one `%0Nd`, such as `user:%010d:name`.
+    /// Parses a pattern with one `%0Nd` field, such as `user:%010d:name`.
     ///
     /// # Errors
     ///
-    /// When `text` has no such part, or a key would hold a space or control byte.
+    /// Fails if `text` has no such field, or contains a byte that is not valid in a key.
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         let (head, rest) = text.split_once("%0").context("a key pattern needs one `%0Nd`")?;
         let (width, tail) = rest.split_once('d').context("a key pattern needs one `%0Nd`")?;
@@ -178,7 +180,7 @@ impl KeyPattern {
         Ok(Self { zero, digits_end: head.len() + width, digits_count: width })
     }
 
-    /// How many different keys the digits can tell apart.
+    /// Returns the number of distinct keys that the pattern can represent.
     pub(crate) fn capacity(&self) -> u64 {
         u32::try_from(self.digits_count)
             .ok()
@@ -200,7 +202,7 @@ const fn pairs() -> [[u8; 2]; 100] {
     table
 }
 
-/// Writes the digits of `number` right-aligned into `zeros`, which holds `0` only.
+/// Writes `number` right-aligned into `zeros`, which must be filled with `b'0'`.
 pub(crate) fn write_digits(zeros: &mut [u8], number: u64) {
     let mut left = usize::try_from(number).unwrap_or(usize::MAX);
     let mut end = zeros.len();

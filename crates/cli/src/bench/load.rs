@@ -1,5 +1,5 @@
-//! The conductor: starts the threads, changes the phases, reads the server's CPU time around the
-//! measured part, adds up.
+//! Coordinates a run: starts the worker threads, advances the phases, samples the server's CPU time
+//! around the measurement phase, and merges the results.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -20,16 +20,16 @@ use crate::bench::settings::Plan;
 use crate::bench::tally::Tally;
 use crate::bench::worker::{MEASURE, STOP, Shared, Worker};
 
-/// How often the conductor looks up from waiting.
+/// Interval at which the coordinator checks whether a phase is over.
 const LOOK_PERIOD: Duration = Duration::from_millis(5);
-/// How many looks pass between two progress lines.
+/// Number of polls between updates of the progress line.
 const LOOKS_PER_LINE: u32 = 40;
 
-/// Runs the plan.
+/// Runs the benchmark.
 ///
 /// # Errors
 ///
-/// When the server cannot be reached, a watched process is gone, or a thread cannot be started.
+/// Fails if the server is unreachable, a monitored process has exited, or a thread cannot start.
 pub(crate) fn run(plan: &Plan) -> anyhow::Result<Report> {
     let mut idle = Vec::with_capacity(plan.idle_connections);
     for _ in 0..plan.idle_connections {
@@ -73,7 +73,8 @@ fn load(plan: &Plan, shared: &Shared, idx: usize) -> anyhow::Result<Tally> {
 
 type Threads<'scope> = [ScopedJoinHandle<'scope, anyhow::Result<Tally>>];
 
-/// Leads through the phases and measures time, answers and CPU of the measured part.
+/// Advances through the phases and records the duration, reply count and CPU time of the
+/// measurement phase.
 fn conduct(plan: &Plan, shared: &Shared, threads: &Threads<'_>) -> anyhow::Result<Report> {
     let progress = progress(plan);
     let threads_count = u64::try_from(threads.len())?;
@@ -86,7 +87,7 @@ fn conduct(plan: &Plan, shared: &Shared, threads: &Threads<'_>) -> anyhow::Resul
     let (cpu, own) = (Cpu::of(&plan.server_pids)?, Cpu::of(&[std::process::id()])?);
     let (count, start) = (answered(shared), now());
     shared.phase.store(MEASURE, Ordering::Release);
-    // Ctrl-C ends the measured part, and what was measured is reported; a second one ends the program.
+    // The first Ctrl-C ends the measurement phase and still prints the report. A second one exits.
     let is_interrupted = Arc::new(AtomicBool::new(false));
     register_conditional_default(SIGINT, Arc::clone(&is_interrupted))?;
     register(SIGINT, Arc::clone(&is_interrupted))?;
@@ -122,7 +123,7 @@ fn progress(plan: &Plan) -> ProgressBar {
     }
 }
 
-/// Waits until `is_done`, showing the phase and the present throughput.
+/// Waits until `is_done` returns true, showing the phase and the current throughput.
 fn watch(shared: &Shared, progress: &ProgressBar, phase: &str, is_done: impl Fn() -> bool) {
     let (mut count, mut at): (u64, Instant) = (answered(shared), now());
     for look in 1u32.. {

@@ -1,22 +1,22 @@
-//! CPU time of processes, from `/proc/PID/stat` (proc(5), fields 14 and 15).
+//! Reads the CPU time of processes from `/proc/PID/stat` (proc(5), fields 14 and 15).
 
 use anyhow::Context;
 
-/// CPU time used so far, in microseconds.
+/// Cumulative CPU time, in microseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Cpu {
-    /// In the process's own code.
+    /// Time in user mode.
     pub(crate) user_us: f64,
-    /// In the kernel on its behalf.
+    /// Time in kernel mode.
     pub(crate) system_us: f64,
 }
 
 impl Cpu {
-    /// The time of all `pids` together.
+    /// Returns the total CPU time of all `pids`.
     ///
     /// # Errors
     ///
-    /// When a process is gone, or its line is not as documented.
+    /// Fails if a process has exited or its `stat` file cannot be parsed.
     pub(crate) fn of(pids: &[u32]) -> anyhow::Result<Self> {
         let mut sum = Self::default();
         for pid in pids {
@@ -30,7 +30,7 @@ impl Cpu {
         Ok(sum)
     }
 
-    /// What was used since `earlier`.
+    /// Returns the CPU time used since `earlier`.
     pub(crate) fn since(self, earlier: Self) -> Self {
         Self {
             user_us: self.user_us - earlier.user_us,
@@ -40,7 +40,7 @@ impl Cpu {
 }
 
 fn parse(line: &str) -> Option<Cpu> {
-    // The name, in parentheses, may itself hold spaces and parentheses.
+    // The process name, in parentheses, may itself contain spaces and parentheses.
     let (_, fields) = line.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);
     let tick_us = 1e6 / rustix::param::clock_ticks_per_second() as f64;

@@ -1,8 +1,8 @@
-//! Requests out, answers in: templates and checks of three protocols.
+//! Request encoding and reply verification for RESP, HTTP and memcached.
 //!
-//! [`Codec::request`] appends one request to a connection's batch; [`Codec::answers`] takes as many whole
-//! answers as the bytes hold and says what each was. One function per protocol, chosen once per
-//! batch. RESP and HTTP are `wire`'s codecs; memcached's lines are read here.
+//! [`Codec::request`] appends one request to a connection's batch. [`Codec::answers`] consumes all
+//! complete replies in a buffer and records the outcome of each. RESP and HTTP use the codecs of
+//! the `wire` crate. The memcached text protocol is parsed here.
 
 mod http;
 mod memcached;
@@ -21,25 +21,25 @@ use crate::bench::settings::Framing;
 use crate::bench::tally::{Outcome, Tally};
 use crate::bench::values::{VALUE_LEN_MAX, Values};
 
-/// The longest line of memcached, in bytes; a longer one ends the connection.
+/// Maximum length of a memcached reply line, in bytes. A longer line closes the connection.
 const LINE_LEN_MAX: usize = 64 * 1024;
-/// What a server may answer over RESP.
+/// Decoder limits for RESP replies.
 const REPLY_LIMITS: reply::Limits =
     reply::Limits { bulk_len_max: VALUE_LEN_MAX, elements_max: 1024 * 1024 };
 
-/// A protocol that the load generator speaks.
+/// A protocol that the load generator supports.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum ProtocolName {
-    /// Redis' protocol, version 2.
+    /// The Redis protocol, RESP2.
     Resp,
     /// HTTP/1.1.
     Http,
-    /// memcached's text protocol.
+    /// The memcached text protocol.
     Memcached,
 }
 
 impl ProtocolName {
-    /// Its name on the command line.
+    /// Returns the protocol's name on the command line.
     pub(crate) fn text(self) -> &'static str {
         match self {
             Self::Resp => "resp",
@@ -49,7 +49,7 @@ impl ProtocolName {
     }
 }
 
-/// What a request asks for.
+/// The type of a request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Operation {
     /// Read the key.
@@ -58,34 +58,35 @@ pub(crate) enum Operation {
     Set,
 }
 
-/// A request whose answer has not come.
+/// A request that awaits its reply.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Waiting {
-    /// Number of its key.
+    /// The key number.
     pub(crate) number: u64,
-    /// When it was sent, or should have been: nanoseconds since the thread's start.
+    /// Actual or scheduled send time, in nanoseconds since the thread started.
     pub(crate) since_ns: u64,
-    /// What it asks.
+    /// The request type.
     pub(crate) operation: Operation,
-    /// Whether it is the last of its request: memcached answers several keys with one `END`.
+    /// Whether this is the last key of its command. memcached ends a multi-key `get` with a single
+    /// `END`.
     pub(crate) is_last: bool,
 }
 
-/// Why a connection cannot go on.
+/// A protocol error that makes a connection unusable.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Broken {
-    /// The bytes are not an answer of this protocol.
+    /// The bytes are not a valid reply in this protocol.
     NotAnAnswer,
-    /// More was answered than asked.
+    /// A reply arrived with no request in flight.
     Unasked,
-    /// The answer's head does not end.
+    /// The reply's header exceeds the length limit.
     HeadTooLong,
-    /// The server announces the end of the connection.
+    /// The server announced that it closes the connection.
     Closing,
 }
 
 impl Broken {
-    /// Its name among the errors.
+    /// Returns the error's label in the report.
     pub(crate) fn kind(self) -> &'static str {
         match self {
             Self::NotAnAnswer => "malformed answer",
@@ -96,7 +97,7 @@ impl Broken {
     }
 }
 
-/// Where a connection's decoders stopped in an incomplete answer.
+/// A connection's decoder state within an incomplete reply.
 #[derive(Debug)]
 pub(crate) struct Progress {
     reply: reply::Decoder,
@@ -104,22 +105,22 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Before the first byte.
+    /// Creates the state for a new connection.
     pub(crate) fn new() -> Self {
         Self { reply: reply::Decoder::new(REPLY_LIMITS), head: response::Decoder::new() }
     }
 }
 
-/// Where answers go: the requests that wait, and the tally.
+/// The destination of decoded replies: matches them to requests and records their outcomes.
 #[derive(Debug)]
 pub(crate) struct Sink<'a> {
-    /// Of this connection.
+    /// The connection's decoder state.
     pub(crate) progress: &'a mut Progress,
-    /// Requests in the order sent.
+    /// Requests in flight, in the order sent.
     pub(crate) waiting: &'a mut VecDeque<Waiting>,
-    /// Counts.
+    /// The thread's statistics.
     pub(crate) tally: &'a mut Tally,
-    /// When the bytes were read: nanoseconds since the thread's start.
+    /// Time at which the bytes were read, in nanoseconds since the thread started.
     pub(crate) now_ns: u64,
 }
 
@@ -140,7 +141,7 @@ impl Sink<'_> {
     }
 }
 
-/// A request's fixed bytes with the key of number 0 in them.
+/// The fixed bytes of a request, with the key for number 0 as a placeholder.
 #[derive(Clone, Debug)]
 pub(crate) struct Template {
     bytes: Vec<u8>,
@@ -149,7 +150,7 @@ pub(crate) struct Template {
 }
 
 impl Template {
-    /// `bytes` has the key of number 0 at `key_at`.
+    /// Creates a template from `bytes`, which contain the key for number 0 at offset `key_at`.
     fn new(bytes: Vec<u8>, key_at: usize, pattern: &KeyPattern) -> Self {
         let digits_end = key_at + pattern.digits_end;
         Self { bytes, digits_start: digits_end - pattern.digits_count, digits_end }
@@ -162,13 +163,13 @@ impl Template {
     }
 }
 
-/// Encodes requests and checks answers of one protocol.
+/// Encodes requests and verifies replies for one protocol.
 #[derive(Debug)]
 pub(crate) struct Codec {
     name: ProtocolName,
     get: Template,
     set: Template,
-    /// After a write's value.
+    /// The bytes that follow the value in a write request.
     set_tail: Vec<u8>,
     greeting: Vec<u8>,
     key_len: usize,
@@ -176,11 +177,11 @@ pub(crate) struct Codec {
 }
 
 impl Codec {
-    /// Builds the templates.
+    /// Builds the request templates.
     ///
     /// # Errors
     ///
-    /// When a time to live cannot be said in this protocol.
+    /// Fails if the protocol cannot express the TTL.
     pub(crate) fn new(
         name: ProtocolName,
         pattern: &KeyPattern,
@@ -208,17 +209,18 @@ impl Codec {
         Ok(Self { name, get, set, set_tail, greeting, key_len, values })
     }
 
-    /// The protocol spoken.
+    /// Returns the codec's protocol.
     pub(crate) fn name(&self) -> ProtocolName {
         self.name
     }
 
-    /// Sent first on a connection, over RESP and answered with `+OK`; empty for none.
+    /// Returns the bytes to send first on a new connection: a RESP `AUTH` command, or nothing.
     pub(crate) fn greeting(&self) -> &[u8] {
         &self.greeting
     }
 
-    /// Appends a request to a batch; `previous` is the one before it in the same batch.
+    /// Appends a request to the batch in `out`. `previous` is the preceding request of the same
+    /// batch.
     pub(crate) fn request(
         &self,
         number: u64,
@@ -252,7 +254,7 @@ impl Codec {
         }
     }
 
-    /// A read right after a read becomes one more key of it.
+    /// Appends a memcached read, merging it into the preceding `get` command if there is one.
     fn join_get(&self, number: u64, previous: Option<&mut Waiting>, out: &mut Vec<u8>) {
         match previous {
             Some(request) if request.operation == Operation::Get => {
@@ -264,11 +266,11 @@ impl Codec {
         self.get.append(number, out);
     }
 
-    /// Takes the whole answers at the front of `bytes` and returns how many bytes they were.
+    /// Consumes the complete replies at the start of `bytes` and returns their total length.
     ///
     /// # Errors
     ///
-    /// When the connection cannot go on.
+    /// Fails on a protocol error that makes the connection unusable.
     pub(crate) fn answers(&self, bytes: &[u8], sink: &mut Sink<'_>) -> Result<usize, Broken> {
         let mut used = 0;
         while used < bytes.len() {
@@ -299,7 +301,7 @@ impl Codec {
     }
 }
 
-/// The line at the front of `bytes` without its CRLF; `None` while it is incomplete.
+/// Returns the first line of `bytes` without its CRLF, or `None` if the line is incomplete.
 fn line(bytes: &[u8]) -> Result<Option<&[u8]>, Broken> {
     match memchr::memchr(b'\n', bytes) {
         Some(end) if end > 0 && bytes[end - 1] == b'\r' => Ok(Some(&bytes[..end - 1])),
@@ -309,7 +311,7 @@ fn line(bytes: &[u8]) -> Result<Option<&[u8]>, Broken> {
     }
 }
 
-/// The decimal number that is all of `digits`.
+/// Parses all of `digits` as a decimal number.
 fn decimal(digits: &[u8]) -> Option<usize> {
     if digits.is_empty() || digits.len() > 10 {
         return None;

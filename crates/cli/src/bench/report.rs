@@ -1,11 +1,18 @@
-//! The report: a page for people, one JSON object for programs.
+//! Formats the benchmark report as text or as one JSON object.
 //!
-//! JSON fields (times in microseconds): `protocol`, `connections`, `threads`, `pipeline`, `keys`, `seed`,
-//! `elapsed_s`; `answers` (of the measured part), `throughput` (per second); `hits`, `misses`,
-//! `stored`, `hit_ratio` (null without reads); `wrong` and `errors` (kind → count), both of the whole
-//! run; `latency_us` (`mean`, `p50`, `p90`, `p99`, `p999`, `max`); `server_cpu_us` (`user`, `system`,
-//! `total`, per request; null without `--server-pid`), `server_cores` (CPU used over time, or null);
-//! `own_cores`, the same of the load generator: near `threads` it is the bottleneck.
+//! JSON fields:
+//!
+//! - `protocol`, `connections`, `threads`, `pipeline`, `keys`, `seed`: the parameters of the run.
+//! - `elapsed_s`, `answers`, `throughput`: duration, replies and replies per second of the
+//!   measurement phase.
+//! - `hits`, `misses`, `stored`, `hit_ratio`: outcomes. `hit_ratio` is null without reads.
+//! - `wrong`, `errors`: wrong replies, and error counts by kind, over the whole run.
+//! - `latency_us`: `mean`, `p50`, `p90`, `p99`, `p999` and `max`, in microseconds.
+//! - `server_cpu_us`: `user`, `system` and `total` microseconds per request. Null without
+//!   `--server-pid`.
+//! - `server_cores`: the server's CPU time divided by elapsed time, or null.
+//! - `own_cores`: the same for the load generator. A value near `threads` means that the generator
+//!   is the bottleneck.
 
 use std::time::Duration;
 
@@ -15,28 +22,28 @@ use crate::bench::procfs::Cpu;
 use crate::bench::settings::Plan;
 use crate::bench::tally::Tally;
 
-/// What a run measured.
+/// The results of a run.
 #[derive(Debug)]
 pub(crate) struct Report {
-    /// Answers of the measured part.
+    /// Number of replies in the measurement phase.
     pub(crate) answered: u64,
-    /// Its length.
+    /// Duration of the measurement phase.
     pub(crate) elapsed: Duration,
-    /// CPU time of the watched processes in it.
+    /// CPU time of the monitored processes in the measurement phase.
     pub(crate) server_cpu: Cpu,
-    /// CPU time of this process in it.
+    /// CPU time of the load generator in the measurement phase.
     pub(crate) own_cpu: Cpu,
-    /// Counts and latencies.
+    /// Outcome counts and latencies.
     pub(crate) tally: Tally,
 }
 
 impl Report {
-    /// Whether there were answers, and no wrong one and no error.
+    /// Returns whether the run received replies and had no wrong replies or errors.
     pub(crate) fn is_clean(&self) -> bool {
         self.answered > 0 && self.tally.wrong == 0 && self.tally.errors.is_empty()
     }
 
-    /// The JSON object, on one line.
+    /// Formats the report as a JSON object on one line.
     pub(crate) fn json(&self, plan: &Plan) -> String {
         let tally = &self.tally;
         let cpu = self.cpu_per_request(plan).map_or(
@@ -75,7 +82,7 @@ impl Report {
         format!("{object}\n")
     }
 
-    /// The page for people.
+    /// Formats the report as human-readable text.
     pub(crate) fn text(&self, plan: &Plan) -> String {
         let tally = &self.tally;
         let mut text = format!(
@@ -131,7 +138,7 @@ impl Report {
         self.tally.latency.value_at_quantile(share) as f64 / 1000.0
     }
 
-    /// User and system time, in microseconds.
+    /// Returns the server's user and system time per request, in microseconds.
     fn cpu_per_request(&self, plan: &Plan) -> Option<(f64, f64)> {
         let count = self.answered as f64;
         let is_known = !plan.server_pids.is_empty() && self.answered > 0;

@@ -1,4 +1,4 @@
-//! The flags of `ringhold bench`, and the [`Plan`] that they make once checked.
+//! The flags of `ringhold bench` and their validation into a [`Plan`].
 
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
@@ -10,16 +10,16 @@ use crate::bench::keys::{KeyPattern, Sampler};
 use crate::bench::protocol::{Codec, ProtocolName};
 use crate::bench::values::{Lengths, Values};
 
-/// The longest key, in bytes, that every protocol here takes (memcached's limit).
+/// Maximum key length in bytes. This is memcached's limit, the lowest of the three protocols.
 const KEY_LEN_MAX: usize = 250;
-/// The most requests in flight on one connection.
+/// Maximum number of requests in flight per connection.
 const PIPELINE_MAX: usize = 1_000_000;
 
 /// Flags of `ringhold bench`.
 #[derive(Args, Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
 pub(crate) struct BenchArgs {
-    /// Server to load, `HOST:PORT` or `http://HOST:PORT`
+    /// Server to benchmark: `HOST:PORT` or `http://HOST:PORT`
     #[arg(
         long,
         visible_alias = "addr",
@@ -27,132 +27,133 @@ pub(crate) struct BenchArgs {
         default_value = "127.0.0.1:7380"
     )]
     endpoint: String,
-    /// Protocol to speak
+    /// Protocol to use
     #[arg(long, value_enum, default_value_t = ProtocolName::Http)]
     protocol: ProtocolName,
-    /// Connections that carry load
+    /// Number of active connections
     #[arg(long, default_value_t = 50)]
     connections: usize,
-    /// Connections opened besides and held idle
+    /// Number of additional connections to open and leave idle
     #[arg(long, default_value_t = 0)]
     idle_connections: usize,
-    /// Threads that drive the connections
+    /// Number of load generator threads
     #[arg(long, default_value_t = 1)]
     threads: usize,
-    /// Requests in flight on each connection
+    /// Maximum requests in flight per connection
     #[arg(long, default_value_t = 1)]
     pipeline: usize,
-    /// How many different keys
+    /// Number of distinct keys
     #[arg(long, default_value_t = 1_000_000)]
     keys: u64,
-    /// A key: its number replaces `%0Nd`
+    /// Key format; the key number replaces `%0Nd`
     #[arg(long, default_value = "key:%012d", conflicts_with = "key_len")]
     key_pattern: String,
-    /// Length of a key in bytes, instead of a pattern
+    /// Key length in bytes, as an alternative to --key-pattern
     #[arg(long)]
     key_len: Option<usize>,
-    /// Skew of the keys' popularity (Zipf's exponent); 0 is uniform
+    /// Zipf exponent of key popularity; 0 is uniform
     #[arg(long, default_value_t = 0.0)]
     zipf: f64,
-    /// Length of values in bytes: `100`, `10-1000`, or `etc` (Facebook's ETC pool)
+    /// Value length in bytes: `100`, a range such as `10-1000`, or `etc` (Facebook's ETC
+    /// distribution)
     #[arg(long, default_value = "100")]
     value_len: String,
-    /// Values are this one character repeated, for servers whose answer is fixed
+    /// Fill all values with this character, for servers that return a fixed reply
     #[arg(long)]
     fill: Option<char>,
-    /// Share of reads among the requests, 0 to 1
+    /// Fraction of requests that are reads, 0 to 1
     #[arg(long, default_value_t = 1.0)]
     read_share: f64,
-    /// Time to live of what is written, such as `500ms`, `30s`, `5m`, `2h`
+    /// Time to live of written keys, such as `500ms`, `30s`, `5m` or `2h`
     #[arg(long, value_parser = parse_duration)]
     ttl: Option<Duration>,
-    /// Requests per second offered (open loop); without it, as many as are answered
+    /// Send this many requests per second (open loop) [default: as fast as the server replies]
     #[arg(long)]
     rate: Option<f64>,
-    /// Length of the measured part; Ctrl-C ends it early, with its report
+    /// Duration of the measurement; Ctrl-C ends it early and still prints the report
     #[arg(long, default_value = "10s", value_parser = parse_duration)]
     duration: Duration,
-    /// Load before the measured part
+    /// Duration of the warm-up before the measurement
     #[arg(long, default_value = "1s", value_parser = parse_duration)]
     warmup: Duration,
-    /// End the measured part after at least so many answers, instead of by time
+    /// End the measurement after at least this many replies, instead of after --duration
     #[arg(long, conflicts_with = "duration")]
     requests: Option<u64>,
-    /// Same seed, same keys and values
+    /// Random seed; the same seed gives the same keys and values
     #[arg(long, default_value_t = 1)]
     seed: u64,
-    /// Write every key before the load
+    /// Write every key once before the warm-up
     #[arg(long)]
     preload: bool,
-    /// Path before the key (HTTP)
+    /// URL path before the key (HTTP only)
     #[arg(long, default_value = "/v1/keys/")]
     path_prefix: String,
-    /// Processes whose CPU time is measured: give workers, not only their parent
+    /// Server process ids whose CPU time to measure, comma-separated; include worker processes
     #[arg(long, value_delimiter = ',')]
     server_pid: Vec<u32>,
-    /// First CPU to pin the threads to; each further thread takes the next one
+    /// Pin the threads to consecutive CPUs, starting at this one
     #[arg(long)]
     cpu: Option<usize>,
-    /// Password (RESP: AUTH; HTTP: bearer token)
+    /// Password, sent with AUTH (RESP) or as a bearer token (HTTP)
     #[arg(long, env = "RINGHOLD_PASSWORD", hide_env_values = true)]
     password: Option<String>,
-    /// One JSON object on standard output
+    /// Print the report as one JSON object
     #[arg(long)]
     pub(crate) json: bool,
-    /// No progress line
+    /// Hide the progress line
     #[arg(long)]
     quiet: bool,
 }
 
-/// A checked run.
+/// The validated parameters of a run.
 #[derive(Debug)]
 pub(crate) struct Plan {
-    /// The server.
+    /// The server's address.
     pub(crate) address: SocketAddr,
-    /// Encodes requests and checks answers.
+    /// Encodes requests and verifies replies.
     pub(crate) codec: Codec,
-    /// Loaded connections.
+    /// Number of active connections.
     pub(crate) connections: usize,
-    /// Connections held idle.
+    /// Number of additional idle connections.
     pub(crate) idle_connections: usize,
-    /// Driving threads.
+    /// Number of worker threads.
     pub(crate) threads: usize,
-    /// Requests in flight on one connection.
+    /// Maximum number of requests in flight per connection.
     pub(crate) pipeline: usize,
-    /// Draws keys.
+    /// The key distribution.
     pub(crate) sampler: Sampler,
-    /// How many keys there are.
+    /// Number of distinct keys.
     pub(crate) keys: u64,
-    /// Share of reads.
+    /// Fraction of requests that are reads.
     pub(crate) read_share: f64,
-    /// Requests per second of all threads together; `None` is the closed loop.
+    /// Total requests per second over all threads. `None` selects the closed loop.
     pub(crate) rate: Option<f64>,
-    /// Length of the measured part.
+    /// Duration of the measurement phase.
     pub(crate) duration: Duration,
-    /// Length of the part before it.
+    /// Duration of the warm-up phase.
     pub(crate) warmup: Duration,
-    /// Answers to measure instead of a duration.
+    /// Number of replies to measure. Overrides `duration`.
     pub(crate) requests: Option<u64>,
-    /// Seed of keys and values.
+    /// Seed for keys and values.
     pub(crate) seed: u64,
-    /// Whether all keys are written first.
+    /// Whether every key is written before the warm-up.
     pub(crate) has_preload: bool,
-    /// Processes to watch.
+    /// Processes whose CPU time is measured.
     pub(crate) server_pids: Vec<u32>,
-    /// First CPU to pin to.
+    /// The CPU for the first thread, if threads are pinned.
     pub(crate) cpu: Option<usize>,
-    /// Whether a progress line is wanted.
+    /// Whether to show a progress line.
     pub(crate) has_progress: bool,
-    /// The longest value, in bytes.
+    /// Maximum value length, in bytes.
     pub(crate) value_len_max: usize,
 }
 
 impl BenchArgs {
-    /// Checks the flags against each other.
+    /// Validates the flags and builds the plan.
     ///
     /// # Errors
     ///
-    /// The first flag that makes no sense, in words for the person who wrote it.
+    /// Returns a user-facing message about the first invalid flag.
     pub(crate) fn plan(&self) -> anyhow::Result<Plan> {
         self.check_numbers()?;
         let pattern = KeyPattern::parse(&self.pattern_text()?)?;
@@ -234,16 +235,16 @@ impl BenchArgs {
     }
 }
 
-/// What goes around keys and values in a request.
+/// The parts of a request other than its key and value.
 #[derive(Clone, Debug)]
 pub(crate) struct Framing {
-    /// `HOST:PORT`, for HTTP.
+    /// The HTTP `Host` header, as `HOST:PORT`.
     pub(crate) host: String,
-    /// Path before the key, for HTTP.
+    /// The HTTP path before the key.
     pub(crate) path_prefix: String,
-    /// Time to live of writes.
+    /// Time to live of written keys.
     pub(crate) ttl: Option<Duration>,
-    /// Shown to the server on each connection or request.
+    /// The password, sent once per connection (RESP) or with each request (HTTP).
     pub(crate) password: Option<String>,
 }
 
@@ -253,7 +254,7 @@ fn resolve(host: &str) -> anyhow::Result<SocketAddr> {
     addresses.next().with_context(|| format!("`{host}` has no address"))
 }
 
-/// Reads `500ms`, `30s`, `5m`, `2h`; a number alone is seconds.
+/// Parses a duration such as `500ms`, `30s`, `5m` or `2h`. A bare number is in seconds.
 fn parse_duration(text: &str) -> Result<Duration, String> {
     let digits_len = text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
     let (number, unit) = text.split_at(digits_len);

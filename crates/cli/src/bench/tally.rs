@@ -1,53 +1,53 @@
-//! What the answers were: counts and latencies of one thread, added up at the end.
+//! Per-thread outcome counts and latencies, merged at the end of a run.
 
 use std::collections::BTreeMap;
 
 use hdrhistogram::Histogram;
 
-/// The longest latency told apart, in nanoseconds: one hour.
+/// Largest latency that the histogram resolves, in nanoseconds (one hour).
 const LATENCY_MAX_NS: u64 = 3_600_000_000_000;
 
-/// What became of one request.
+/// The outcome of one request.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Outcome {
-    /// A read found its value, and it was right.
+    /// A read returned the correct value.
     Hit,
-    /// A read found nothing.
+    /// A read found no value.
     Miss,
     /// A write was acknowledged.
     Stored,
-    /// An answer that is not the value of the key, or no answer to this request at all.
+    /// The reply had the wrong value or did not match the request.
     Wrong,
-    /// The server said no; the kind is counted apart.
+    /// The server returned an error, which is counted separately by kind.
     Refused,
 }
 
-/// Counts and latencies.
+/// Outcome counts and a latency histogram.
 #[derive(Debug)]
 pub(crate) struct Tally {
-    /// Reads that found their value.
+    /// Number of reads that returned the correct value.
     pub(crate) hits: u64,
-    /// Reads that found nothing.
+    /// Number of reads that found no value.
     pub(crate) misses: u64,
-    /// Acknowledged writes.
+    /// Number of acknowledged writes.
     pub(crate) stored: u64,
-    /// Wrong answers. Never reset: one before the measured part fails the run as well.
+    /// Number of wrong replies. Never reset, so a wrong reply during warm-up also fails the run.
     pub(crate) wrong: u64,
-    /// Errors by kind. Never reset.
+    /// Error counts by kind. Never reset.
     pub(crate) errors: BTreeMap<String, u64>,
-    /// Latencies of the measured part in nanoseconds.
+    /// Latencies in the measurement phase, in nanoseconds.
     pub(crate) latency: Histogram<u64>,
-    /// Every answer since the start, of any outcome but `Refused`.
+    /// Number of replies since the start, excluding `Refused`.
     pub(crate) answered: u64,
     measured: u64,
-    /// Whether latencies and outcomes count.
+    /// Whether the measurement phase has started.
     is_measuring: bool,
-    /// Latency not yet put into the histogram, and how many answers had it.
+    /// A latency not yet added to the histogram, and the number of consecutive replies that had it.
     run: (u64, u64),
 }
 
 impl Tally {
-    /// An empty tally that does not measure yet.
+    /// Creates an empty tally in the warm-up phase.
     pub(crate) fn new() -> anyhow::Result<Self> {
         Ok(Self {
             hits: 0,
@@ -63,19 +63,19 @@ impl Tally {
         })
     }
 
-    /// Starts the measured part: what was counted so far was the warm-up.
+    /// Starts the measurement phase and discards the warm-up counts.
     pub(crate) fn start_measuring(&mut self) {
         (self.hits, self.misses, self.stored, self.run) = (0, 0, 0, (0, 0));
         self.latency.reset();
         self.is_measuring = true;
     }
 
-    /// Answers of the measured part, right, wrong and refused.
+    /// Returns the number of replies in the measurement phase, including wrong replies and errors.
     pub(crate) fn measured(&self) -> u64 {
         self.measured
     }
 
-    /// Counts an answer that took `latency_ns`.
+    /// Records a reply and its latency.
     pub(crate) fn record(&mut self, outcome: Outcome, latency_ns: u64) {
         self.measured += u64::from(self.is_measuring);
         match outcome {
@@ -89,7 +89,7 @@ impl Tally {
         if !self.is_measuring {
             return;
         }
-        // Answers to one batch share their latency: one visit to the histogram for all of them.
+        // Replies to one batch have the same latency, so they share one histogram update.
         if latency_ns == self.run.0 {
             self.run.1 += 1;
         } else {
@@ -98,14 +98,14 @@ impl Tally {
         }
     }
 
-    /// Counts an error of `kind`.
+    /// Records `count` errors of `kind`.
     pub(crate) fn error(&mut self, kind: &str, count: u64) {
         if count > 0 {
             *self.errors.entry(kind.to_owned()).or_insert(0) += count;
         }
     }
 
-    /// Adds the counts of another thread.
+    /// Merges another thread's tally into this one.
     pub(crate) fn add(&mut self, other: &mut Self) -> anyhow::Result<()> {
         other.flush();
         self.hits += other.hits;

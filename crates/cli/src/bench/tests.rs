@@ -1,4 +1,4 @@
-//! Tests of the sampler, the values and the checks of answers.
+//! Tests of key sampling, value generation and reply verification.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -31,8 +31,8 @@ fn bytes(text: &str) -> Vec<u8> {
     text.chars().map(|char| u8::try_from(u32::from(char)).unwrap()).collect()
 }
 
-/// Requests `operations`, feeds `answer` in pieces of every size, and says what was counted:
-/// hits, misses, stored, wrong, errors; or how the connection broke.
+/// Encodes `operations` and feeds `answer` to the codec in chunks of every size. Returns the counts
+/// `[hits, misses, stored, wrong, errors]`, or the protocol error.
 fn check(
     name: ProtocolName,
     operations: &[(u64, Operation)],
@@ -184,7 +184,7 @@ fn zipf_follows_its_law() {
             let expected = f64::from(draws) * f64::from(rank).powf(-skew) / total;
             chi += (f64::from(*observed) - expected).powi(2) / expected;
         }
-        // 49 degrees of freedom: above 94 once in 10,000 seeds.
+        // With 49 degrees of freedom, chi-square exceeds 94 for one seed in 10,000.
         assert!(chi < 94.0, "skew {skew}: chi-square {chi}");
     }
 }

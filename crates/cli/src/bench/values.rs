@@ -1,30 +1,32 @@
-//! Values as a function of their keys, so that any answer can be checked.
+//! Generates each value from its key number, so that every reply can be verified.
 //!
-//! A value is 8 bytes that name its key's number, then a stretch of fixed noise whose start depends on
-//! the number too; shorter values are cut. Checking is two comparisons of memory. `--fill` makes
-//! all values one repeated byte instead, for servers whose answer is fixed.
+//! A value is an 8-byte hash of the key number, followed by a slice of a fixed noise buffer at an
+//! offset that also depends on the number. Shorter values are truncated. Verification takes two
+//! memory comparisons. With `--fill`, all values repeat one byte instead, for servers that return a
+//! fixed reply.
 
 use anyhow::{Context, bail};
 
 use crate::bench::keys::{Random, mix, unit};
 
-/// The longest value, in bytes: what Ringhold accepts at most.
+/// Maximum value length in bytes, equal to Ringhold's upper limit.
 pub(crate) const VALUE_LEN_MAX: usize = 512 * 1024 * 1024;
-/// How many different starts of the noise there are; small, so that it stays in the CPU's cache.
+/// Number of distinct offsets into the noise buffer. Kept small so that the buffer stays in the CPU
+/// cache.
 const START_COUNT: u64 = 4096;
-/// The bytes that name the key's number.
+/// Length of the hash that identifies a value's key, in bytes.
 const NAME_LEN: usize = 8;
-/// The longest value drawn from `etc`, in bytes: its tail is cut there.
+/// Length at which the `etc` distribution is capped, in bytes.
 const ETC_LEN_MAX: usize = 1024 * 1024;
 
-/// How long values are.
+/// The distribution of value lengths.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Lengths {
     /// Uniform in `min..=max`, in bytes.
     Range {
-        /// The shortest.
+        /// Minimum length.
         min: usize,
-        /// The longest.
+        /// Maximum length.
         max: usize,
     },
     /// Facebook's ETC pool: generalized Pareto with scale 214.476 and shape 0.348238 (Atikoglu et al.,
@@ -33,11 +35,11 @@ pub(crate) enum Lengths {
 }
 
 impl Lengths {
-    /// Reads `100`, `10-1000` or `etc`.
+    /// Parses `100`, `10-1000` or `etc`.
     ///
     /// # Errors
     ///
-    /// When it is none of these, or too long.
+    /// Fails if `text` has none of these forms, or the length exceeds the maximum.
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         if text == "etc" {
             return Ok(Self::Etc);
@@ -55,7 +57,7 @@ impl Lengths {
         Ok(Self::Range { min, max })
     }
 
-    /// The longest value possible, in bytes.
+    /// Returns the maximum value length, in bytes.
     pub(crate) fn max(self) -> usize {
         match self {
             Self::Range { max, .. } => max,
@@ -87,7 +89,7 @@ fn etc_len(unit: f64) -> usize {
     (len as usize).clamp(1, ETC_LEN_MAX)
 }
 
-/// A value in two pieces: `name` then `body`.
+/// A value in two parts: the key hash `name`, followed by `body`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Value<'a> {
     name: [u8; NAME_LEN],
@@ -96,18 +98,18 @@ pub(crate) struct Value<'a> {
 }
 
 impl Value<'_> {
-    /// Its length in bytes.
+    /// Returns the length in bytes.
     pub(crate) fn len(&self) -> usize {
         self.name_len + self.body.len()
     }
 
-    /// Appends its bytes.
+    /// Appends the value to `out`.
     pub(crate) fn append_to(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.name[..self.name_len]);
         out.extend_from_slice(self.body);
     }
 
-    /// Whether `bytes` is this value.
+    /// Returns whether `bytes` equals this value.
     pub(crate) fn is(&self, bytes: &[u8]) -> bool {
         bytes.len() == self.len()
             && bytes[..self.name_len] == self.name[..self.name_len]
@@ -115,7 +117,7 @@ impl Value<'_> {
     }
 }
 
-/// The values of all keys.
+/// The generator of every key's value.
 #[derive(Debug)]
 pub(crate) struct Values {
     lengths: Lengths,
@@ -125,7 +127,8 @@ pub(crate) struct Values {
 }
 
 impl Values {
-    /// Values of `lengths`, different for every `seed`; with `fill`, only that byte.
+    /// Creates a generator whose values depend on `seed`. With `fill`, values contain only that
+    /// byte.
     pub(crate) fn new(lengths: Lengths, fill: Option<u8>, seed: u64) -> Self {
         let len = lengths.max() + usize::try_from(START_COUNT).unwrap_or(0);
         let noise = if let Some(byte) = fill {
@@ -138,7 +141,7 @@ impl Values {
         Self { lengths, noise, is_fill: fill.is_some(), seed: mix(seed) }
     }
 
-    /// The value of key `number`.
+    /// Returns the value of key `number`.
     pub(crate) fn of(&self, number: u64) -> Value<'_> {
         let hash = mix(number ^ self.seed);
         let len = self.lengths.of(hash);

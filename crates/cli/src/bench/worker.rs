@@ -1,9 +1,11 @@
-//! One thread of load: an event loop over its connections.
+//! A load generator thread: an event loop over its share of the connections.
 //!
-//! Phases, set by the conductor in [`load`](super::load): preload (each key once), warm-up and
-//! measured part (drawn keys), stop. A connection that breaks is counted, and reopened at most every
-//! [`REOPEN_PERIOD`]. In the open loop the thread spins only when the next request is due within
-//! [`SPIN_MAX`], and sleeps until then: the servers may need this processor.
+//! The coordinator in [`load`](super::load) sets the phase: preload (write each key once), warm-up
+//! and measurement (random keys), then stop. A broken connection is counted as an error and
+//! reopened at most once per [`REOPEN_PERIOD`].
+//!
+//! In the open loop, the thread sleeps until the next request is due within [`SPIN_MAX`] and only
+//! then spins, because the server may need this CPU.
 
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -18,40 +20,40 @@ use crate::bench::protocol::Operation;
 use crate::bench::settings::Plan;
 use crate::bench::tally::Tally;
 
-/// How soon a broken connection is opened again.
+/// Interval between attempts to reopen broken connections.
 const REOPEN_PERIOD: Duration = Duration::from_millis(100);
-/// A load that ends with a number of answers ends without them when nobody has listened for so long.
+/// How long the server may be unreachable before a phase that is bounded by a reply count fails.
 const GONE_MAX: Duration = Duration::from_secs(3);
-/// The longest wait that is spent spinning: about what waking up takes.
+/// Maximum time to spin instead of sleeping. Roughly the cost of a wake-up.
 const SPIN_MAX: Duration = Duration::from_micros(50);
-/// What the alarm's events are known by: no connection has this number.
+/// Poll token of the timer. No connection uses this value.
 const ALARM: Token = Token(usize::MAX);
-/// The longest wait for an event: how late a change of phase is seen.
+/// Maximum poll timeout. Bounds the delay in noticing a phase change.
 const WAIT_MAX: Duration = Duration::from_millis(20);
-/// Bytes read at once.
+/// Size of the read buffer, in bytes.
 const READ_LEN: usize = 256 * 1024;
-/// Requests in flight on a connection during the preload, at most.
+/// Maximum number of requests in flight per connection during preload.
 const PRELOAD_PIPELINE: usize = 64;
-/// Bytes of a preload's batch, at most; one value may be longer.
+/// Maximum size of a preload batch, in bytes. A single larger value is still sent.
 const PRELOAD_BATCH_LEN: usize = 1024 * 1024;
 
-/// The measured part. (0, at first, is the load before it.)
+/// The measurement phase. The initial phase, 0, covers preload and warm-up.
 pub(crate) const MEASURE: u8 = 1;
-/// The end.
+/// The final phase, in which the threads exit.
 pub(crate) const STOP: u8 = 2;
 
-/// What the conductor and the threads tell each other.
+/// State shared between the coordinator and the worker threads.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
-    /// 0 at first, then `MEASURE` or `STOP`.
+    /// The current phase: 0, then `MEASURE`, then `STOP`.
     pub(crate) phase: AtomicU8,
-    /// Threads whose connections are open and keys written.
+    /// Number of threads that have opened their connections and finished preloading.
     pub(crate) ready: AtomicU64,
-    /// Answers since the start, a counter for each thread.
+    /// Per-thread number of replies since the start.
     pub(crate) answered: Vec<AtomicU64>,
 }
 
-/// A thread's state.
+/// The state of one worker thread.
 #[derive(Debug)]
 pub(crate) struct Worker<'a> {
     plan: &'a Plan,
@@ -65,21 +67,21 @@ pub(crate) struct Worker<'a> {
     tally: Tally,
     start: Instant,
     reopen_at: Instant,
-    /// Since when there is no connection, and nobody listens.
+    /// Time since which every connection has been closed and reconnecting has failed.
     gone_since: Option<Instant>,
-    /// Next key to preload, and the one after the last.
+    /// The range of keys left to preload, as (next, end).
     preload: (u64, u64),
-    /// Until every key is written, nothing is drawn.
+    /// Whether the thread is preloading. It draws no random keys until it has finished.
     is_preloading: bool,
     pipeline: usize,
-    /// In the open loop: when the next request is due, and the time between two.
+    /// Open loop only: the due time of the next request and the request interval, in nanoseconds.
     due: Option<(f64, f64)>,
-    /// In the open loop: the connection whose turn is next.
+    /// Open loop only: the next connection in round-robin order.
     turn: usize,
 }
 
 impl<'a> Worker<'a> {
-    /// Opens the thread's share of the connections.
+    /// Creates a worker and opens its share of the connections.
     pub(crate) fn new(plan: &'a Plan, shared: &'a Shared, idx: usize) -> anyhow::Result<Self> {
         let poll = Poll::new()?;
         let share =
@@ -117,7 +119,7 @@ impl<'a> Worker<'a> {
         })
     }
 
-    /// Runs all phases and returns the counts.
+    /// Runs all phases and returns the thread's tally.
     pub(crate) fn run(mut self) -> anyhow::Result<Tally> {
         let mut events = Events::with_capacity(1024);
         while self.preload.0 < self.preload.1 || self.waiting_count() > 0 {
@@ -154,7 +156,7 @@ impl<'a> Worker<'a> {
         Ok(self.tally)
     }
 
-    /// Fails when the server is gone for good.
+    /// Fails if the server has been unreachable for [`GONE_MAX`].
     fn expect_server(&self) -> anyhow::Result<()> {
         let is_gone = self.gone_since.is_some_and(|since| now().duration_since(since) >= GONE_MAX);
         ensure!(
@@ -173,7 +175,7 @@ impl<'a> Worker<'a> {
         nanos_since(self.start)
     }
 
-    /// One turn: fill batches, wait for events, send and receive.
+    /// Runs one event loop iteration: fills batches, waits for events, then sends and receives.
     fn turn(&mut self, events: &mut Events) -> anyhow::Result<()> {
         let due = match self.due {
             Some(_) => self.offer(),
@@ -214,7 +216,7 @@ impl<'a> Worker<'a> {
         Ok(())
     }
 
-    /// How long to wait for an event; what is due before is seen to by the alarm.
+    /// Returns the poll timeout, and arms the timer if a request is due.
     fn timeout(&self, due: Option<f64>) -> anyhow::Result<Duration> {
         let Some(due_ns) = due else { return Ok(WAIT_MAX) };
         let left = Duration::from_nanos(whole(due_ns).saturating_sub(self.start_ns()));
@@ -223,7 +225,7 @@ impl<'a> Worker<'a> {
         Ok(WAIT_MAX)
     }
 
-    /// Closed loop: a batch for each connection that has none under way and raised no event.
+    /// Closed loop: sends a batch on every connection that has no request in flight.
     fn refill_all(&mut self) {
         for token in 0..self.connections.len() {
             if self.connections[token].as_ref().is_some_and(|one| one.waiting.is_empty()) {
@@ -232,7 +234,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Closed loop: sends the next batch once the last one is answered.
+    /// Closed loop: sends the connection's next batch if the previous one is complete.
     fn refill(&mut self, token: usize) {
         let Some(Some(connection)) = self.connections.get_mut(token) else { return };
         if !connection.waiting.is_empty() || !connection.is_idle_out() {
@@ -254,8 +256,10 @@ impl<'a> Worker<'a> {
         self.flush(token);
     }
 
-    /// Open loop: gives every request that is due to a connection with room, in turns. When the next one is due; `None`: it is,
-    /// and has to wait for an answer to another.
+    /// Open loop: assigns each due request, round robin, to a connection with pipeline capacity.
+    ///
+    /// Returns the due time of the next request, or `None` if a request is already due and must
+    /// wait for capacity.
     fn offer(&mut self) -> Option<f64> {
         let now_ns = self.start_ns();
         let count = self.connections.len();
@@ -293,7 +297,7 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Counts a broken connection and what was not answered on it.
+    /// Closes a broken connection and counts the error and the requests left without a reply.
     fn lose(&mut self, token: usize, kind: &str) {
         let Some(mut connection) = self.connections[token].take() else { return };
         let unanswered = connection.close(self.poll.registry());
@@ -301,7 +305,7 @@ impl<'a> Worker<'a> {
         self.tally.error("unanswered", unanswered);
     }
 
-    /// Opens again what broke.
+    /// Reopens broken connections.
     fn reopen(&mut self) {
         self.reopen_at = now() + REOPEN_PERIOD;
         for (token, slot) in self.connections.iter_mut().enumerate().filter(|(_, c)| c.is_none()) {
@@ -321,7 +325,7 @@ impl<'a> Worker<'a> {
     }
 }
 
-/// The next request of the drawn load.
+/// Draws the key number and type of the next request.
 fn draw(plan: &Plan, random: &mut Random) -> (u64, Operation) {
     let number = plan.sampler.draw(random);
     let is_read = plan.read_share >= 1.0 || random.unit() < plan.read_share;

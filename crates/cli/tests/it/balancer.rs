@@ -1,4 +1,4 @@
-//! Load moves between the nodes of a running cluster, and the command says why.
+//! Tests that the balancer moves load in a running cluster and explains its decisions.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::TcpStream;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::cluster::{DEADLINE, Server, ringhold, three, until};
 use crate::most_of_the_machine;
 
-/// Requests by Zipf's law for half a minute; ended with this value.
+/// A `ringhold bench` process that sends Zipf-distributed requests. Dropping it kills the process.
 struct Load(Child);
 
 impl Load {
@@ -28,7 +28,8 @@ impl Drop for Load {
     }
 }
 
-/// What a command says that asks all nodes for their loads. One that this machine gives no time may not tell it at once.
+/// Runs a subcommand that needs a load report from every node, retrying until it succeeds. On a
+/// busy machine a node may report late.
 fn told(server: &Server, words: &[&str]) -> String {
     until("all nodes tell their loads", || {
         let (code, text) = ringhold(server, words);

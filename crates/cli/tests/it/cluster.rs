@@ -1,4 +1,5 @@
-//! Nodes as processes of their own: killed, frozen, and started again by the command that they were first started with.
+//! Cluster tests with real node processes that are killed, frozen and restarted with their original
+//! flags.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -10,16 +11,16 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use serde_json::Value;
 
-/// How long something may take on a machine that does much else.
+/// Timeout for any wait, long enough for a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
-/// Between two looks.
+/// Interval between polls.
 const LOOK_PERIOD: Duration = Duration::from_millis(10);
-/// The slots of a cluster.
+/// Number of slots in a cluster.
 pub(crate) const SLOTS: u64 = 16_384;
-/// The most lines of a node that nobody has read yet.
+/// Maximum number of unread log lines buffered per node.
 const LINES_MAX: usize = 4096;
 
-/// A node that runs; it is killed with this value.
+/// A node process. Dropping it kills the process.
 pub(crate) struct Server {
     name: String,
     flags: Vec<String>,
@@ -39,14 +40,15 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Starts a node at ports that the system chooses.
+    /// Starts a node on free ports.
     pub(crate) fn start(name: &str, flags: &[&str]) -> Self {
         let any = "127.0.0.1:0".to_owned();
         let flags: Vec<String> = flags.iter().map(ToString::to_string).collect();
         Self::try_start(name, flags, [&any, &any]).unwrap_or_else(|lines| panic!("{lines}"))
     }
 
-    /// Starts it at these addresses; what it said when it does not start.
+    /// Starts a node at the given addresses. Returns its log output as the error if it does not
+    /// start.
     fn try_start(
         name: &str,
         flags: Vec<String>,
@@ -89,7 +91,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Starts it again by the same command, as a supervisor does: until it runs.
+    /// Kills the node and restarts it with the same flags, retrying as a supervisor would.
     pub(crate) fn start_again(&mut self) {
         let start = now();
         drop(self.process.kill());
@@ -107,13 +109,14 @@ impl Server {
         kill_process(pid, signal).unwrap();
     }
 
-    /// Stops it, and waits until none of its threads runs.
+    /// Sends SIGSTOP and waits until all of the node's threads have stopped.
     pub(crate) fn freeze(&self) {
         self.signal(Signal::STOP);
         waitid(WaitId::Pid(Pid::from_child(&self.process)), WaitIdOptions::STOPPED).unwrap();
     }
 
-    /// Waits until its process has ended, and kills it when that takes too long: its exit code, and what it said since it was last heard.
+    /// Waits for the process to exit, killing it on timeout. Returns its exit code and unread log
+    /// output.
     pub(crate) fn await_end(&mut self) -> (Option<i32>, String) {
         let start = now();
         while self.process.try_wait().unwrap().is_none() && is_in_time(start) {
@@ -123,7 +126,7 @@ impl Server {
         (self.process.wait().unwrap().code(), self.lines.iter().map(|line| line + "\n").collect())
     }
 
-    /// Reads until a line has `word` in it.
+    /// Reads the node's log until a line contains `word`.
     #[track_caller]
     fn await_line(&self, word: &str) {
         let mut before = Vec::new();
@@ -133,7 +136,8 @@ impl Server {
         }
     }
 
-    /// Asks once; `None`: the connection ended without a whole answer.
+    /// Sends one HTTP request and returns the status and body, or `None` without a complete
+    /// response.
     pub(crate) fn try_ask(&self, line: &str, body: &str) -> Option<(u16, String)> {
         let mut stream = TcpStream::connect(&self.http).ok()?;
         stream.set_read_timeout(Some(DEADLINE)).ok()?;
@@ -149,7 +153,7 @@ impl Server {
         Some((head.split(' ').nth(1)?.parse().ok()?, body.to_owned()))
     }
 
-    /// Asks until the answer is as `is_it` wants it, and gives its body.
+    /// Repeats a request until the response satisfies `is_it`, and returns its body.
     #[track_caller]
     pub(crate) fn ask_until(
         &self,
@@ -168,7 +172,7 @@ impl Server {
         }
     }
 
-    /// Waits until the cluster, as this node knows it, is as `is_it` wants it.
+    /// Waits until this node's view of the cluster satisfies `is_it`.
     #[track_caller]
     pub(crate) fn await_cluster(&self, is_it: impl Fn(&Value) -> bool) -> Value {
         let is_it = |status, body: &str| {
@@ -200,7 +204,7 @@ fn is_in_time(start: Instant) -> bool {
     now().duration_since(start) < DEADLINE
 }
 
-/// Repeats `ask` until it has an answer.
+/// Calls `ask` until it returns a value, and panics with `what` on timeout.
 #[track_caller]
 pub(crate) fn until<T>(what: &str, mut ask: impl FnMut() -> Option<T>) -> T {
     let start = now();
@@ -217,12 +221,12 @@ fn living(cluster: &Value) -> usize {
     cluster["nodes"].as_array().unwrap().iter().filter(|node| node["alive"] == true).count()
 }
 
-/// Three nodes with two copies of everything, each of which votes.
+/// Starts three voters with two replicas per slot.
 pub(crate) fn three() -> [Server; 3] {
     three_with(&[])
 }
 
-/// Three nodes with one copy of everything, a third each: what one of them takes with it is lost.
+/// Starts three nodes with one replica per slot, evenly distributed. Losing a node loses its data.
 pub(crate) fn three_without_backups() -> [Server; 3] {
     let nodes = three_with(&["--replicas", "1"]);
     let is_even = |node: &Value| {
@@ -236,7 +240,7 @@ pub(crate) fn three_without_backups() -> [Server; 3] {
     nodes
 }
 
-/// Three nodes, of which the first is started with `flags`.
+/// Starts three nodes, passing `flags` to the first.
 fn three_with(flags: &[&str]) -> [Server; 3] {
     let a = Server::start("a", flags);
     let b = Server::start("b", &["--join", &a.peer]);
@@ -281,8 +285,8 @@ fn a_node_that_is_called_back_late_keeps_the_entries_that_it_has() {
     a.await_cluster(is_whole);
 }
 
-/// Addresses that were free a moment ago, all different, and that the system gives to nobody who takes any port: those begin at 32768 (`ip_local_port_range` in
-/// ip(7)).
+/// Returns distinct addresses that were free a moment ago. The ports are below the ephemeral range,
+/// which starts at 32768 (`ip_local_port_range` in ip(7)), so a bind to port 0 cannot take them.
 fn free_addresses<const COUNT: usize>() -> [String; COUNT] {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     std::array::from_fn(|_| {
@@ -309,7 +313,7 @@ fn nodes_that_are_started_alike_at_one_moment_become_one_cluster() {
                 loop {
                     match Server::try_start(&format!("n{idx}"), flags.clone(), [&any, &peer]) {
                         Ok(server) => break server,
-                        // Somebody else may have had the port for a moment.
+                        // Another process may have held the port briefly.
                         Err(lines) => assert!(is_in_time(begin), "{lines}"),
                     }
                 }
@@ -337,7 +341,7 @@ fn with_a_witness_the_younger_of_two_nodes_serves_all_when_the_older_dies() {
     drop(a.process.kill());
     drop(a.process.wait());
     keys.iter().for_each(|key| b.await_value(key, key));
-    // It has nothing, and still answers for everybody.
+    // The witness holds no data but still forwards requests.
     witness.await_value("k0", "k0");
     let nodes = witness.await_cluster(|_| true)["nodes"].clone();
     assert_eq!((&nodes[2]["state"], &nodes[2]["copies"]), (&"witness".into(), &0.into()));
@@ -363,7 +367,7 @@ fn of_two_nodes_the_one_that_decides_comes_back_without_a_loss() {
     let is_double = |cluster: &Value| living(cluster) == 2 && cluster["replicated"] == SLOTS;
     b.await_cluster(is_double);
     a.put("greeting", "hello");
-    // Who stays decides then, and is the next one to die.
+    // The survivor becomes the voter and is killed next.
     let mut nodes = [a, b];
     for _ in 0..3 {
         nodes[0].start_again();
@@ -394,7 +398,7 @@ fn a_survivor_takes_over_when_an_operator_says_so_and_the_old_voter_submits() {
         if text.contains(&format!("confirm={id}")) {
             break;
         }
-        // It takes a moment until the leader is missed.
+        // The survivor needs a moment to detect that the leader is gone.
         assert!(is_in_time(start), "{text}");
     }
     let (code, text) = ringhold(&b, &[&force[..], &["--confirm", &id]].concat());
@@ -433,7 +437,7 @@ fn a_standby_node_is_added_with_the_weight_and_the_zone_that_are_said() {
 
     let (code, text) = ringhold(&a, &["node", "add", &b.peer, "--weight", "3", "--zone", "z"]);
     assert!(code == Some(0) && text.contains("slots moved"), "{code:?} {text}");
-    // The command has waited for them.
+    // The command returns only after the slots have moved.
     let added = a.await_cluster(|_| true)["nodes"][1].clone();
     assert_eq!((&added["state"], &added["zone"]), (&"active".into(), &"z".into()));
     assert!(added["primaries"].as_u64().unwrap().abs_diff(SLOTS * 3 / 4) < SLOTS / 50, "{added}");
@@ -465,7 +469,7 @@ fn a_node_that_died_is_removed_and_nobody_waits_for_it() {
     assert!(list.contains("\nb ") && !list.contains("\nc "), "{list}");
     let (code, text) = ringhold(&b, &["node", "remove", "d", "--dead"]);
     assert!(code != Some(0) && text.contains("no living node"), "{code:?} {text}");
-    // Of two one decides.
+    // A two-node cluster has one voter.
     let has_voter = |cluster: &Value| {
         let metadata = &cluster["metadata"];
         metadata["voters"].as_array().is_some_and(|it| it.len() == 1)
@@ -484,7 +488,7 @@ fn a_node_that_died_is_removed_and_nobody_waits_for_it() {
 #[test]
 fn a_node_that_others_do_not_reach_says_so() {
     let a = Server::start("a", &[]);
-    // Nobody listens at the port for multiplexing.
+    // Nothing listens on port 1 (tcpmux).
     let b = Server::start("b", &["--join", &a.peer, "--announce-peer", "127.0.0.1:1"]);
     b.await_line("--announce-peer");
     a.put("greeting", "hello");
@@ -497,7 +501,7 @@ fn a_full_disk_ends_one_node_and_the_others_serve_on() {
     std::fs::create_dir_all(&folder).unwrap();
     let a = Server::start("a", &[]);
     let b = Server::start("b", &["--join", &a.peer]);
-    // The log is first written under this name.
+    // The log is first written under this temporary name.
     std::os::unix::fs::symlink("/dev/full", folder.join("meta.new")).unwrap();
     a.put("greeting", "hello");
     let flags = ["--join", &a.peer, "--data-dir", folder.to_str().unwrap()];

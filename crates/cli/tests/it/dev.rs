@@ -1,4 +1,4 @@
-//! `ringhold dev`: a cluster of processes that is started, loses one, and ends whole.
+//! Tests of `ringhold dev`: startup, node restart, administration and shutdown.
 
 use std::io::{BufRead, BufReader, Lines, Read, Write};
 use std::net::TcpStream;
@@ -6,7 +6,7 @@ use std::process::{Child, ChildStderr, Command, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-/// A running `ringhold dev`; its nodes end with it.
+/// A `ringhold dev` process. Dropping it stops the process and its nodes.
 struct Dev {
     process: Child,
     lines: Lines<BufReader<ChildStderr>>,
@@ -31,7 +31,7 @@ impl Dev {
         Self { process, lines }
     }
 
-    /// Reads until a line has `word` in it.
+    /// Reads the log until a line contains `word`, and returns that line.
     fn line_with(&mut self, word: &str) -> String {
         let mut before = Vec::new();
         loop {
@@ -45,7 +45,7 @@ impl Dev {
     }
 }
 
-/// What stands behind `word` in a line.
+/// Returns the token that follows `word` in `line`.
 fn after(line: &str, word: &str) -> String {
     line.split_once(word).unwrap().1.split_whitespace().next().unwrap().to_owned()
 }
@@ -89,7 +89,7 @@ fn a_cluster_on_this_machine_comes_and_goes_as_one() {
     }
 }
 
-/// Runs a subcommand at a node; its exit code, and what it printed.
+/// Runs a subcommand against a node and returns its exit code and output.
 fn run(http: &str, words: &[&str]) -> (i32, String) {
     let output = Command::new(env!("CARGO_BIN_EXE_ringhold"))
         .args(words)
@@ -129,7 +129,7 @@ fn an_operator_works_from_the_command_line() {
     let operation: serde_json::Value = serde_json::from_str(&text).unwrap();
     assert_eq!((&operation["kind"], &operation["state"]), (&"settings".into(), &"done".into()));
 
-    // Its own word is enough to have it declared dead, though it lives: then it comes back as another.
+    // A live node can declare itself dead. It then rejoins as a new incarnation.
     let declared = ask(&http(1), "DELETE /v1/cluster/nodes/n2?mode=dead", "");
     assert!(declared.starts_with("HTTP/1.1 20"), "{declared}");
     dev.line_with("n2: warning: the cluster has declared this node dead");

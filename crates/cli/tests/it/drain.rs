@@ -1,6 +1,8 @@
-//! A node that is told to stop, as its clients see it (docs/design/replication.md, section 10).
+//! Tests of a graceful stop from the clients' point of view (docs/design/replication.md, section
+//! 10).
 //!
-//! The clients here send a request again only when it was answered as not applied: a connection that ends before an answer fails the test.
+//! These clients retry a request only if the reply says that it was not applied. A connection that
+//! closes before a reply fails the test.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -15,16 +17,17 @@ use crate::cluster::{DEADLINE, SLOTS, Server, three, three_without_backups, unti
 use crate::most_of_the_machine;
 use crate::resp::{Resp, is_error};
 
-/// The keys of a client: enough for each node to have some.
+/// Number of keys per client, enough to cover every node.
 const KEYS: usize = 40;
 
-/// A client with keys of its own.
+/// A client that increments its own set of keys.
 trait Counter: Send {
-    /// Raises each of its keys to `number`, and sees that it was one less.
+    /// Increments each key to `number` and checks that it was `number - 1`.
     fn count(&mut self, number: u64);
 }
 
-/// Has the clients count from before `leaver` gets its signal until after its process has ended, which it must do in order.
+/// Keeps the clients counting from before `leaver` gets SIGTERM until after it exits, and checks
+/// that it exits cleanly.
 fn count_while_it_leaves(leaver: &mut Server, clients: &mut [impl Counter]) {
     clients.iter_mut().for_each(|client| client.count(1));
     let is_gone = &AtomicBool::new(false);
@@ -47,7 +50,7 @@ fn count_while_it_leaves(leaver: &mut Server, clients: &mut [impl Counter]) {
     });
 }
 
-/// A client of one node, which goes to another one when it is told to.
+/// A single-node client that switches to another node when the server closes the connection.
 struct Plain {
     name: &'static str,
     connection: Connection,
@@ -92,7 +95,7 @@ impl Counter for Plain {
 #[test]
 fn a_signalled_node_hands_over_the_only_copies_and_no_request_fails() {
     let _alone = most_of_the_machine();
-    // The first node is the one that leads, too.
+    // The first node is also the leader.
     let [mut a, b, c] = three_without_backups();
     let mut clients = [
         Plain::connect("there", Protocol::Http, [&a, &b]),
@@ -105,7 +108,7 @@ fn a_signalled_node_hands_over_the_only_copies_and_no_request_fails() {
     assert_eq!((&cluster["nodes"][0]["copies"], &cluster["served"]), (&0.into(), &SLOTS.into()));
 }
 
-/// Types of frames (RFC 9113, 6).
+/// Frame types (RFC 9113, 6).
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -113,12 +116,13 @@ const SETTINGS: u8 = 4;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
-/// Their flags.
+/// Frame flags.
 const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// A client over HTTP/2 that asks for all its keys at once, and goes to another node after a `GOAWAY`.
+/// An HTTP/2 client that requests all its keys concurrently and switches to another node after
+/// `GOAWAY`.
 struct Streams {
     name: &'static str,
     stream: TcpStream,
@@ -145,7 +149,7 @@ impl Streams {
         self.stream.write_all(&[&head[..], &id.to_be_bytes(), payload].concat()).unwrap();
     }
 
-    /// The type, the flags and the stream of the next frame, and its payload.
+    /// Reads the next frame and returns its type, flags, stream id and payload.
     fn receive(&mut self) -> ((u8, u8, u32), Vec<u8>) {
         let mut head = [0; 9];
         self.stream.read_exact(&mut head).expect("the connection lasts until all are answered");
@@ -155,11 +159,11 @@ impl Streams {
         ((kind, flags, u32::from_be_bytes(id)), payload)
     }
 
-    /// Increments these of its keys; the body of each answer.
+    /// Increments the given keys and returns the body of each response.
     fn increment(&mut self, keys: &[usize]) -> Vec<(usize, String)> {
         let mut open = BTreeMap::new();
         for key in keys {
-            // POST http://localhost, and the path (RFC 7541, 6.1 and 6.2.2).
+            // HPACK for POST, http, localhost and the path (RFC 7541, 6.1 and 6.2.2).
             let path = format!("/v1/keys/{}{key}:incr", self.name);
             let len = [u8::try_from(path.len()).unwrap()];
             let fields = [b"\x83\x86\x01\x09localhost\x04", &len[..], path.as_bytes()].concat();
@@ -222,9 +226,10 @@ fn no_request_over_http2_fails_while_its_node_leaves() {
     assert!(clients.iter().all(|client| client.is_sent_away));
 }
 
-/// A client of Redis Cluster: it follows `MOVED`, and asks who sent it on for `CLUSTER SLOTS`.
+/// A Redis Cluster client. It follows `MOVED` and refreshes `CLUSTER SLOTS` from the redirecting
+/// node.
 struct Seeker {
-    /// Each with its slot, and where that is believed to be.
+    /// Each key with its slot and the cached address of its primary.
     keys: Vec<(String, u64, String)>,
     connections: BTreeMap<String, Resp>,
 }
@@ -283,7 +288,8 @@ fn no_request_of_a_cluster_client_fails_while_a_node_leaves() {
     let _alone = most_of_the_machine();
     let [a, _b, mut c] = three_without_backups();
     let mut clients = ["one", "two"].map(|name| Seeker::connect(name, &a.resp_cluster));
-    // This one asks next when the node has nothing any more, and lets nobody in.
+    // This client sends its next request only after the node has handed over all slots and closed
+    // its listeners.
     let (mut late, door) = (Seeker::connect("late", &a.resp_cluster), c.resp_cluster.clone());
     late.count(1);
     assert!(clients.iter().chain([&late]).all(|client| client.has_keys_at(&c)));
@@ -309,7 +315,7 @@ fn a_node_that_stops_says_how_many_resp_connections_it_closed() {
             client
         };
         let _counted: Vec<Resp> = (0..count).map(|_| connect(&node.resp)).collect();
-        // Neither who has left is counted, nor who has a way to be told.
+        // The count excludes clients that have quit and clients whose protocol can redirect them.
         assert_eq!(connect(&node.resp).ask("QUIT"), "+OK");
         let _others = (connect(&node.resp_cluster), TcpStream::connect(&node.http).unwrap());
         node.signal(Signal::TERM);

@@ -1,4 +1,4 @@
-//! Nodes that are killed and frozen while clients write and read: the short form of `cargo xtask bench failover`.
+//! Kills and freezes nodes under client load. A short version of `cargo xtask bench failover`.
 
 use std::time::Duration;
 
@@ -8,9 +8,9 @@ use ringhold_blackbox::trial::{Fault, STALL_MAX, Trial};
 
 use crate::most_of_the_machine;
 
-/// A request waits no longer for a slot that is handed over: it is refused then (docs/guide/cluster.md).
+/// Maximum time that a request waits for a slot's hand-over before it is rejected.
 const HOLD: Duration = Duration::from_secs(1);
-/// Few enough for a machine that runs other tests as well.
+/// Number of keys, kept low because other tests share the machine.
 const KEYS: usize = 12;
 
 #[test]

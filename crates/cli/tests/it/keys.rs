@@ -1,4 +1,4 @@
-//! The subcommands on keys against a real node.
+//! Tests of the key, namespace and configuration subcommands against a real node.
 
 use std::ffi::OsStr;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::os::unix::ffi::OsStrExt as _;
 use std::process::{Child, Command, Output, Stdio};
 
-/// A running `ringhold serve`; ends with the test.
+/// A `ringhold serve` process. Dropping it kills the process.
 struct Node {
     process: Child,
     endpoint: String,
@@ -47,7 +47,7 @@ impl Node {
             .unwrap()
     }
 
-    /// Runs a subcommand and compares exit code and standard output.
+    /// Runs a subcommand and checks its exit code and standard output.
     #[track_caller]
     fn check(&self, words: &[&str], code: i32, expected: &str) {
         let output = self.run(words);
@@ -170,7 +170,7 @@ fn settings_are_shown_with_their_origin() {
     assert_eq!(row("memory"), "memory = \"128MiB\" # environment: RINGHOLD_MEMORY");
     assert_eq!(row("threads"), format!("threads = 3 # file: {path}"));
     assert_eq!(row("max-value"), "max-value = \"8MiB\" # default");
-    // What is shown is a configuration file itself.
+    // The output must itself be a valid configuration file.
     std::fs::write(&file, &text).unwrap();
     let again = Command::new(env!("CARGO_BIN_EXE_ringhold"))
         .args(["config", "--config", path])
@@ -181,7 +181,8 @@ fn settings_are_shown_with_their_origin() {
     assert!(again.status.success(), "{told}");
 }
 
-/// What `config` shows with these flags and variables: of each setting its `value` and its `origin`.
+/// Runs `config --json` with the given flags and environment. Returns each setting's `value` and
+/// `origin`.
 fn shown(flags: &[&str], variables: &[(&str, &str)]) -> serde_json::Value {
     let output = Command::new(env!("CARGO_BIN_EXE_ringhold"))
         .args(["config", "--json"])
@@ -274,7 +275,7 @@ fn a_value_comes_from_standard_input_and_goes_out_as_it_was() {
 #[test]
 fn keys_of_any_bytes_are_listed_as_every_subcommand_takes_them() {
     let node = Node::start();
-    // `node.run` takes text alone.
+    // `node.run` accepts only UTF-8 arguments.
     let run = |words: &[&[u8]]| {
         let words = words.iter().map(|word| OsStr::from_bytes(word));
         let mut command = Command::new(env!("CARGO_BIN_EXE_ringhold"));
@@ -283,7 +284,7 @@ fn keys_of_any_bytes_are_listed_as_every_subcommand_takes_them() {
         assert!(output.status.success(), "{told}");
         String::from_utf8(output.stdout).unwrap()
     };
-    // The last one is the text `base64:a`, which is no base64.
+    // The last key decodes to the text `base64:a`, which is not valid base64 itself.
     let keys: [&[u8]; 5] = [b"\xff\xfe", b"two\nlines", b"-n", b"plain", b"base64:YmFzZTY0OmE="];
     for key in keys {
         run(&[b"set", b"--", key, b"value"]);
@@ -320,13 +321,14 @@ fn a_node_that_is_not_there_is_told_and_no_outcome_is_made_up() {
             .unwrap();
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
-    // A port that was free a moment ago: nobody listens.
+    // The port was free a moment ago, so nothing listens on it.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let (code, told) = run(&["set", "k", "v"], &format!("http://{free}"));
     assert_eq!(code, Some(1), "{told}");
     assert!(told.contains("cannot be asked"), "{told}");
     assert_eq!(run(&["get", "k"], "https://localhost").0, Some(1));
-    // One that takes the request and goes away: a write may have happened, a read has not.
+    // This server reads the request and closes. A write's outcome is then unknown, while a read
+    // just fails.
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let endpoint = format!("http://{}", silent.local_addr().unwrap());
     let accept = move || {
@@ -431,7 +433,7 @@ fn too_few_file_descriptors_are_told_and_survived() {
         client.read_exact(&mut answer).unwrap();
         assert_eq!(&answer, b"+PONG\r\n");
     };
-    // More than it can have: the others wait in the backlog until there is room.
+    // Exceed the file limit. The excess connections wait in the listen backlog until others close.
     let mut clients: Vec<TcpStream> =
         (0..120).map(|_| TcpStream::connect(&address).unwrap()).collect();
     clients.iter_mut().take(50).for_each(ping);

@@ -1,4 +1,5 @@
-//! What is lost with a node, or in doubt, is said to be so (docs/design/replication.md, sections 8.3 and 11).
+//! Tests that data loss and in-doubt writes are reported (docs/design/replication.md, sections 8.3
+//! and 11).
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -8,7 +9,7 @@ use serde_json::Value;
 use crate::cluster::{DEADLINE, Server, three_without_backups, until};
 use crate::resp::{Resp, is_error};
 
-/// A key of which the node of this name is the primary.
+/// Returns a key whose primary is the node called `name`.
 fn key_of(asked: &Server, name: &str) -> String {
     let is_its = |key: &String| {
         let line = format!("GET /v1/cluster/locate/{key}");
@@ -18,7 +19,7 @@ fn key_of(asked: &Server, name: &str) -> String {
     (0..100).map(|number| format!("k{number}")).find(is_its).expect("each has some of a hundred")
 }
 
-/// The events that follow the map of index `idx`, each with its data.
+/// Returns the events after map index `idx`, as pairs of kind and data.
 fn events_after(node: &Server, idx: &Value) -> impl Iterator<Item = (String, Value)> + use<> {
     let mut stream = TcpStream::connect(&node.http).unwrap();
     stream.set_read_timeout(Some(DEADLINE)).unwrap();
@@ -38,7 +39,7 @@ fn slots_that_lost_every_copy_are_told_as_events_in_metrics_and_in_info() {
     [&kept, &lost].into_iter().for_each(|key| a.put(key, "v"));
     let before = a.await_cluster(|_| true);
     let slots = before["nodes"][2]["copies"].as_u64().unwrap();
-    // That proves its death: nobody waits for it.
+    // The restart proves that the old process is dead, so the cluster does not wait for it.
     c.start_again();
     a.ask_until(&format!("GET /v1/keys/{lost}"), "", |status, _| status == 404);
     a.ask_until(&format!("GET /v1/keys/{kept}"), "", |_, value| value == "v");
@@ -62,12 +63,13 @@ fn the_forced_removal_of_a_node_tells_how_many_slots_are_lost_with_it() {
     let slots = a.await_cluster(|_| true)["nodes"][2]["copies"].clone();
     drop(c);
     let (status, body) = a.try_ask("DELETE /v1/cluster/nodes/c?mode=dead&force=true", "").unwrap();
-    // It is told at once; the operation lasts until the node's lease is over.
+    // The loss is reported immediately, although the operation runs until the node's lease expires.
     let operation: Value = serde_json::from_str(&body).unwrap();
     assert_eq!((status / 100, &operation["slots_lost"]), (2, &slots), "{body}");
 }
 
-/// The most bytes that wait to be read at an end of a connection to one of these addresses (`/proc/net/tcp` in proc(5)).
+/// Returns the largest receive queue, in bytes, among the connections to these addresses
+/// (`/proc/net/tcp` in proc(5)).
 fn unread_len(peers: &[String; 2]) -> usize {
     let ports =
         peers.each_ref().map(|peer| format!(":{:04X}", peer.parse::<SocketAddr>().unwrap().port()));
@@ -82,11 +84,12 @@ fn unread_len(peers: &[String; 2]) -> usize {
 
 #[test]
 fn a_forwarded_write_whose_primary_dies_before_it_answers_is_in_doubt() {
-    /// Far more than the heartbeats of seconds.
+    /// Much larger than several seconds of heartbeats.
     const VALUE_LEN: usize = 16 * 1024;
     let [a, _b, c] = three_without_backups();
     let (key, value) = (key_of(&a, "c"), "v".repeat(VALUE_LEN));
-    // With it there is a connection: a write that has to wait for one never leaves.
+    // Establish the peer connection first. A write that is still waiting for a connection is never
+    // sent.
     a.put(&key, &value);
     c.freeze();
     let (resp, peers) = (a.resp.clone(), [a.peer.clone(), c.peer.clone()]);

@@ -1,4 +1,5 @@
-//! The real command against a small server in the test: right and wrong answers, and bad flags.
+//! Integration tests of the `ringhold` binary. This file tests `ringhold bench` against a mock
+//! server: correct replies, wrong replies and invalid flags.
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
@@ -21,24 +22,25 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Waits until no other test has this. For tests that keep all processors busy, and for those of nodes that are to hear each other in
-/// time: beside each other the latter would be about the machine.
+/// Acquires a lock that serializes CPU-heavy tests and tests that depend on timely heartbeats. Run
+/// together, the former would starve the latter.
 fn most_of_the_machine() -> MutexGuard<'static, ()> {
     static MACHINE: Mutex<()> = Mutex::new(());
     MACHINE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How the server treats what it stored.
+/// The behavior of the mock server.
 #[derive(Clone, Copy)]
 enum Honesty {
     Honest,
-    /// Changes a byte of each thousandth answer.
+    /// Corrupts one byte of every thousandth reply.
     Lying,
-    /// Ends each connection after a thousand commands.
+    /// Closes each connection after a thousand commands.
     Leaving,
 }
 
-/// A RESP server for GET and SET, one store a connection. Returns its address.
+/// Starts a mock RESP server for GET and SET, with a separate store per connection. Returns its
+/// address.
 fn serve(honesty: Honesty) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -96,7 +98,7 @@ fn bench(flags: &[&str]) -> Output {
     Command::new(program).arg("bench").args(flags).env_clear().output().unwrap()
 }
 
-/// Runs 5,000 requests against a server of `honesty`: exit code and report.
+/// Runs `ringhold bench` against a mock server and returns the exit code and JSON report.
 fn check(honesty: Honesty, flags: &[&str]) -> (i32, serde_json::Value) {
     let address = serve(honesty);
     let common = "--protocol resp --connections 1 --keys 500 --preload --warmup 10ms --json";

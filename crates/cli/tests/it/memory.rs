@@ -1,4 +1,4 @@
-//! What a real process takes from the machine while it is written to.
+//! Tests that a node's resident memory stays near `--memory` under sustained writes.
 
 use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use crate::most_of_the_machine;
 
-/// `--memory`, in bytes.
+/// The `--memory` limit, in bytes.
 const LIMIT: u64 = 64 << 20;
-/// So many times the limit is written.
+/// Total amount written, as a multiple of the limit.
 const TIMES: u64 = 5;
-/// What the process may take beside the limit and three hundredths of it, in bytes (ENGINE.md, 16.4). The program's own text,
-/// which this build has more of than a release, is not counted.
+/// Fixed overhead allowed on top of 103 % of the limit, in bytes. The executable's own pages are
+/// excluded, because a test build is larger than a release build.
 const BESIDE: u64 = 8 << 20;
-/// Requests sent before their answers are read.
+/// Number of requests sent before reading their replies.
 const PIPELINE: usize = 64;
 
-/// A running `ringhold serve`; ends with the test.
+/// A `ringhold serve` process. Dropping it kills the process.
 struct Server {
     process: Child,
     resp: SocketAddr,
@@ -52,7 +52,7 @@ impl Server {
         Self { process, resp }
     }
 
-    /// A field of the kernel's account of the process, in bytes.
+    /// Returns a memory field of `/proc/PID/status`, in bytes.
     fn status(&self, field: &str) -> u64 {
         let path = format!("/proc/{}/status", self.process.id());
         let text = std::fs::read_to_string(path).unwrap();
@@ -69,14 +69,14 @@ impl Drop for Server {
     }
 }
 
-/// A number that differs by `n` as if it were random.
+/// Returns a pseudo-random hash of `n`.
 fn mixed(n: u64) -> u64 {
     let mut x = n.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     x ^= x >> 32;
     x.wrapping_mul(0xD6E8_FEB8_6659_FD93) >> 16
 }
 
-/// Writes values whose length `len` gives under `keys` keys, until `bytes` were written.
+/// Writes `bytes` in total over `keys` distinct keys, with value lengths chosen by `len`.
 fn write(address: SocketAddr, keys: u64, bytes: u64, len: impl Fn(u64) -> usize) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_nodelay(true).unwrap();
@@ -106,7 +106,7 @@ fn write(address: SocketAddr, keys: u64, bytes: u64, len: impl Fn(u64) -> usize)
     }
 }
 
-/// Writes several times the memory and looks at the most that the process ever took.
+/// Writes several times the memory limit and checks the process's peak resident size.
 fn check(keys: u64, len: impl Fn(u64) -> usize) {
     let server = Server::start();
     write(server.resp, keys, TIMES * LIMIT, len);
@@ -126,7 +126,7 @@ fn memory_stays_near_its_limit_under_small_writes() {
 #[test]
 fn memory_stays_near_its_limit_under_writes_of_every_length() {
     let _alone = most_of_the_machine();
-    // One in three is in pages.
+    // About one value in three is large enough to be stored in pages.
     check(100_000, |n| {
         let most = if n % 3 == 0 { 60_000 } else { 2000 };
         usize::try_from(n / 3 % most).unwrap()

@@ -1,4 +1,4 @@
-//! A client's connection over RESP, for tests that ask more than `ringhold_blackbox::client` does.
+//! A RESP test client for commands that `ringhold_blackbox::client` does not support.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::cluster::DEADLINE;
 
-/// A connection that fails the test when it breaks, or an answer takes too long.
+/// A connection that panics on an I/O error or a timeout.
 pub(crate) struct Resp(BufReader<TcpStream>);
 
 impl Resp {
@@ -18,7 +18,8 @@ impl Resp {
         Self(BufReader::new(stream))
     }
 
-    /// Sends an inline command, and reads its reply. A status and an error are texts that begin with their sign.
+    /// Sends an inline command and returns its reply. Status and error replies are strings that
+    /// keep their `+` or `-` prefix.
     #[track_caller]
     pub(crate) fn ask(&mut self, command: &str) -> Value {
         self.0.get_mut().write_all(format!("{command}\r\n").as_bytes()).unwrap();
@@ -44,7 +45,7 @@ impl Resp {
     }
 }
 
-/// Whether `reply` is an error of this kind.
+/// Returns whether `reply` is an error with the code `kind`.
 pub(crate) fn is_error(reply: &Value, kind: &str) -> bool {
     reply.as_str().is_some_and(|text| text.starts_with(&format!("-{kind} ")))
 }

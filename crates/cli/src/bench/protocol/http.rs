@@ -1,4 +1,5 @@
-//! HTTP/1.1: `GET` and `PUT` out; answers with a `Content-Length` or in chunks in.
+//! HTTP/1.1: encodes `GET` and `PUT`, and decodes responses with a `Content-Length` or chunked
+//! body.
 
 use ringhold_wire::http::encode;
 use ringhold_wire::http::response::{Asked, Body, Framing, Head, ResponseError};
@@ -9,7 +10,8 @@ use crate::bench::settings::Framing as Fields;
 use crate::bench::tally::Outcome;
 use crate::bench::values::Values;
 
-/// Templates of a read and a write (its length and value follow), and what follows a write's value.
+/// Returns the read template, the write template (without length and value) and the bytes that
+/// follow a written value.
 pub(super) fn templates(
     pattern: &KeyPattern,
     fields: &Fields,
@@ -35,7 +37,7 @@ pub(super) fn templates(
     (get, Template::new(put, key_at, pattern), Vec::new())
 }
 
-/// Takes one answer; `None` while it is incomplete.
+/// Consumes one response and returns its length, or `None` if it is incomplete.
 pub(super) fn answer(
     bytes: &[u8],
     values: &Values,
@@ -67,14 +69,15 @@ fn check(head: Head<'_>, body: &[u8], request: Waiting, values: &Values, sink: &
         (Operation::Get, 200) if values.of(request.number).is(body) => sink.answer(Outcome::Hit),
         (Operation::Get, 404) => sink.answer(Outcome::Miss),
         (Operation::Set, 200 | 201 | 204) => sink.answer(Outcome::Stored),
-        // More is to come for the same request.
+        // An interim response: the final one is still to come.
         (_, 100..=199) => {}
         (_, 200..=399) => sink.answer(Outcome::Wrong),
         (_, status) => sink.refuse(&format!("status {status}")),
     }
 }
 
-/// A whole chunked body, and the bytes that it takes.
+/// Decodes a chunked body. Returns the content and the encoded length, or `None` if it is
+/// incomplete.
 fn chunks(bytes: &[u8]) -> Result<Option<(Vec<u8>, usize)>, Broken> {
     let (mut body, mut content, mut used) = (Body::new(Framing::Chunked), Vec::new(), 0);
     loop {

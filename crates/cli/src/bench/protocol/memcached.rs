@@ -1,14 +1,15 @@
-//! memcached's text protocol: `get` of many keys and `set`.
+//! The memcached text protocol: multi-key `get`, and `set`.
 //!
-//! A `get` answers only the keys that it found, in the order asked, then `END`: keys that were skipped
-//! are misses.
+//! The reply to `get` lists the keys that were found, in request order, followed by `END`. Skipped
+//! keys are misses.
 
 use super::{Broken, Operation, Sink, Template, decimal, line};
 use crate::bench::keys::KeyPattern;
 use crate::bench::tally::Outcome;
 use crate::bench::values::Values;
 
-/// Templates of one key of a read (the word `get` comes before) and of a write, and a write's end.
+/// Returns the template for one key of a read (without the `get` verb), the write template and the
+/// bytes that follow a written value.
 pub(super) fn templates(pattern: &KeyPattern, ttl_s: u64) -> (Template, Template, Vec<u8>) {
     let template = |head: &str, tail: &str| {
         let bytes = [head.as_bytes(), &pattern.zero, tail.as_bytes()].concat();
@@ -19,7 +20,7 @@ pub(super) fn templates(pattern: &KeyPattern, ttl_s: u64) -> (Template, Template
     (get, set, b"\r\n".to_vec())
 }
 
-/// Takes one line, or one value; `None` while it is incomplete.
+/// Consumes one line or one value and returns its length, or `None` if it is incomplete.
 pub(super) fn answer(
     bytes: &[u8],
     values: &Values,
@@ -64,8 +65,8 @@ fn is_refusal(text: &[u8]) -> bool {
         || text == b"NOT_STORED"
 }
 
-/// A value came: the keys asked before it are misses. The last key waits for `END` when it was found,
-/// as an already answered one; so the waiting entry of a found last key stays as a marker.
+/// Handles a returned value, counting the keys requested before it as misses. If it is the
+/// command's last key, its request stays queued as a [`FOUND`] marker until `END` arrives.
 fn found(
     key: &[u8],
     body: &[u8],
@@ -75,7 +76,7 @@ fn found(
 ) {
     while let Some(request) = sink.waiting.front().copied() {
         if request.number == FOUND || request.operation == Operation::Set {
-            // A value after the last key, or for a write: nobody asked for it.
+            // A value after the last key, or in reply to a write, was never requested.
             sink.tally.record(Outcome::Wrong, 0);
             return;
         }
@@ -99,10 +100,10 @@ fn found(
     }
 }
 
-/// The number of a last key that was found: only its `END` is awaited.
+/// Marker that replaces the key number of a command's last key once its value has arrived.
 const FOUND: u64 = u64::MAX;
 
-/// `END`: ends the first request, each key without an answer as `end` says.
+/// Completes the oldest command, calling `end` for each of its keys that has no result yet.
 fn finish(sink: &mut Sink<'_>, mut end: impl FnMut(&mut Sink<'_>)) {
     while let Some(request) = sink.waiting.front().copied() {
         if request.number == FOUND {

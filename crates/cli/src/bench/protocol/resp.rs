@@ -1,4 +1,4 @@
-//! RESP: `GET` and `SET` out, bulk strings, `+OK`, nulls and errors in.
+//! RESP: encodes `GET` and `SET`, and decodes bulk strings, `+OK`, nulls and errors.
 
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::command::command;
@@ -10,7 +10,8 @@ use crate::bench::keys::KeyPattern;
 use crate::bench::tally::Outcome;
 use crate::bench::values::Values;
 
-/// Templates of a read and a write (its value follows), and what follows a write's value.
+/// Returns the read template, the write template (without the value) and the bytes that follow a
+/// written value.
 pub(super) fn templates(
     pattern: &KeyPattern,
     ttl_ms: Option<u128>,
@@ -35,14 +36,14 @@ pub(super) fn templates(
     (get, set, tail)
 }
 
-/// The command that shows the password.
+/// Encodes the `AUTH` command.
 pub(super) fn auth(password: &str) -> Vec<u8> {
     let mut out = Vec::new();
     command(&mut out, &[b"AUTH", password.as_bytes()]);
     out
 }
 
-/// Takes one answer; `None` while it is incomplete.
+/// Consumes one reply and returns its length, or `None` if it is incomplete.
 pub(super) fn answer(
     bytes: &[u8],
     values: &Values,
@@ -60,7 +61,7 @@ pub(super) fn answer(
             let word = text.split(|byte| *byte == b' ').next().unwrap_or(text);
             sink.refuse(&format!("answer {}", String::from_utf8_lossy(word)));
         }
-        // Nobody asked for it.
+        // A push message is not a reply to any request.
         (Item::Push(_), _) => {}
         _ => sink.answer(Outcome::Wrong),
     }
