@@ -1,14 +1,16 @@
-//! The control plane: HTTP in all its forms, and everything that is not a plain request on a key.
+//! The control plane: a full HTTP server for everything except plain HTTP/1.1 key requests.
 //!
-//! A worker hands over a connection that it does not read itself (HTTP/2, chunked bodies, any path that is no key's),
-//! with its socket and the bytes read so far. From then on `hyper` serves it, on one thread of its own with a tokio
-//! runtime. A request on a key is put into the plain form that workers read, and goes through a [`Turn`] like any
-//! other ([`loopback`]), so both ways behave the same by construction; the rest is answered by [`routes`].
+//! When a worker sees a request that it does not handle (HTTP/2, a chunked body, or a path that is
+//! not a key), it hands over the socket and the bytes read so far. From then on `hyper` serves the
+//! connection on a dedicated thread with a tokio runtime. Key requests are re-encoded as plain
+//! HTTP/1.1 and executed in a [`RequestBatch`] like any other request ([`local_dispatch`]), so both
+//! paths behave the same by construction. [`routes`] handles the remaining requests.
 //!
-//! Nothing here holds a shard's lock while it waits for a socket. Bodies in memory are bounded over all connections by
-//! [`BODIES_LEN_MAX`], the length of one, and what was just received for each that waits for more ([`shares`]).
+//! No code here holds a shard lock while it waits for a socket. The memory for request bodies
+//! across all connections is bounded by [`BODIES_LEN_MAX`], plus one whole body, plus the last
+//! piece received by each body that is waiting for memory ([`server::body_budget`]).
 //!
-//! [`Turn`]: ringhold_node::dispatch::Turn
+//! [`RequestBatch`]: ringhold_node::dispatch::RequestBatch
 
 pub(crate) mod api;
 mod json;
@@ -46,18 +48,19 @@ use crate::worker::mailbox::Mailbox;
 use routes::State;
 use server::idle_timeout::Activity;
 
-/// The connections that may wait for the control plane to take them; more are closed.
+/// Maximum number of connections queued for the control plane. Further connections are closed.
 const WAITING_MAX: usize = 1024;
-/// The bytes of request bodies that are gathered at a time, over all connections.
+/// Memory budget for buffered request bodies across all connections, in bytes.
 const BODIES_LEN_MAX: usize = 64 * 1024 * 1024;
-/// How long the head of a request may take from its first byte; the period of HTTP/2 pings.
+/// Time allowed for a request head, from its first byte. Also the HTTP/2 ping interval.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
-/// The most requests of one HTTP/2 connection at a time.
+/// Maximum number of concurrent requests on one HTTP/2 connection.
 const STREAMS_MAX: u32 = 128;
-/// The longest header list of an HTTP/2 request, in bytes: a request line's and the fields'.
+/// Maximum size of an HTTP/2 header list in bytes: the limits for a request line and for header
+/// fields combined.
 const HEADER_LIST_LEN_MAX: u32 = 3 * 65_535 + 17 * 1024;
 
-/// Where workers hand connections over.
+/// Handle to the control thread. Workers use it to hand over connections.
 #[derive(Clone, Debug)]
 pub(crate) struct Control {
     sender: mpsc::Sender<HandedOver>,
@@ -66,7 +69,8 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// Starts the thread; it ends when every clone of the handle is gone and its connections are closed.
+    /// Starts the control thread. The thread exits once every clone of the handle is dropped and
+    /// its connections are closed.
     pub(crate) fn start(shared: Arc<Shared>) -> io::Result<(Self, JoinHandle<()>)> {
         let (sender, receiver) = mpsc::channel(WAITING_MAX);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -79,17 +83,18 @@ impl Control {
         Ok((Self { sender, mailbox, local }, thread))
     }
 
-    /// Where this process has its own requests served.
+    /// Returns the dispatcher for in-process requests.
     pub(crate) fn local(&self) -> Arc<Local> {
         Arc::clone(&self.local)
     }
 
-    /// Where it is told what its clients wait for, as a worker is.
+    /// Returns the control thread's mailbox. Like a worker's, it receives the events that pending
+    /// requests wait for.
     pub(crate) fn mailbox(&self) -> Arc<Mailbox> {
         Arc::clone(&self.mailbox)
     }
 
-    /// Hands a connection over; when too many wait it is closed.
+    /// Hands a connection to the control thread, or closes it if the queue is full.
     pub(crate) fn take(&self, connection: HandedOver, shared: &Shared) {
         if self.sender.try_send(connection).is_err() {
             shared.left();
@@ -112,7 +117,7 @@ async fn serve(state: State, (mut receiver, mailbox): (mpsc::Receiver<HandedOver
     builder
         .http1()
         .timer(TokioTimer::new())
-        // `silence` tells a slow head from a client that has nothing to ask.
+        // `idle_timeout` enforces this instead: it distinguishes a slow head from an idle client.
         .header_read_timeout(None)
         .half_close(true)
         .max_headers(64);
@@ -154,7 +159,7 @@ async fn serve(state: State, (mut receiver, mailbox): (mpsc::Receiver<HandedOver
         drop(tokio::spawn(async move {
             let (mut served, mut silence) = (pin!(served), pin!(activity.is_over(&state.shared)));
             poll_fn(|context| {
-                // An error here is the client's: it broke the protocol or went away.
+                // Errors are ignored: the client violated the protocol or disconnected.
                 let has_ended = served.as_mut().poll(context).is_ready()
                     || silence.as_mut().poll(context).is_ready();
                 if has_ended { Poll::Ready(()) } else { Poll::Pending }
@@ -163,7 +168,8 @@ async fn serve(state: State, (mut receiver, mailbox): (mpsc::Receiver<HandedOver
             state.left();
         }));
     }
-    // Every worker has ended: what runs is finished, what idles is closed. Requests of this process have no connection.
+    // All workers have exited. Finish running requests and close idle connections. In-process
+    // requests have no connection, so wait for them separately.
     let finished = async { (graceful.shutdown().await, state.local.answered().await) };
     drop(tokio::time::timeout(drain_timeout, finished).await);
 }

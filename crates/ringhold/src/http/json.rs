@@ -1,10 +1,11 @@
-//! Bytes in JSON, and JSON in bodies.
+//! Encoding of byte strings in JSON.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-/// Bytes as JSON can carry them: as text under `name` when they are UTF-8, else in base64 under `name` and `_b64`.
+/// Encodes bytes as a JSON object: as text in the field `name` if they are valid UTF-8, otherwise
+/// as base64 in `name` with the suffix `_b64`.
 pub(super) fn bytes_json(name: &str, bytes: &[u8]) -> Value {
     match std::str::from_utf8(bytes) {
         Ok(text) => json!({ name: text }),
@@ -12,7 +13,8 @@ pub(super) fn bytes_json(name: &str, bytes: &[u8]) -> Value {
     }
 }
 
-/// The bytes that JSON carries as text or in base64; `None` when neither or both are there, or the base64 is none.
+/// Decodes bytes given as either text or base64. Returns `None` if neither or both are present, or
+/// if the base64 is invalid.
 pub(crate) fn bytes_of(text: Option<&str>, base64: Option<&str>) -> Option<Vec<u8>> {
     match (text, base64) {
         (Some(text), None) => Some(text.as_bytes().to_vec()),

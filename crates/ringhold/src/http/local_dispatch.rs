@@ -1,7 +1,8 @@
-//! Requests on keys, served by the workers' own code.
+//! Executes key requests with the same code that the workers use.
 //!
-//! A request that came by another way, or that this process itself has, is written down in the plain form that a worker reads, goes
-//! through a turn, and its answer is read back. What a key's route does is therefore decided in one place.
+//! A request that arrives through the control plane, or from within this process, is encoded in the
+//! plain form that workers parse and executed in a request batch. Its response is then parsed back.
+//! The behavior of the key routes is therefore defined in one place.
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -37,7 +38,7 @@ use crate::clock::{Clock, SharedClock};
 use crate::shared::Shared;
 use crate::worker::mailbox::{Mail, Mailbox};
 
-/// The fields of a request that mean something for a key.
+/// Request headers that affect key requests.
 const FIELDS: [HeaderName; 8] = [
     AUTHORIZATION,
     CONTENT_ENCODING,
@@ -49,12 +50,12 @@ const FIELDS: [HeaderName; 8] = [
     HeaderName::from_static("ringhold-ttl"),
 ];
 
-/// Between two looks whether all are answered.
+/// Polling interval while waiting for all in-flight requests to finish.
 const LOOK_AGAIN: Duration = Duration::from_millis(10);
-/// A request that waits is looked at so often, whatever comes.
+/// Maximum interval between checks of a waiting request, even if no event arrives.
 const CARE_EVERY: Duration = Duration::from_millis(100);
 
-/// A worker of the control plane: one connection per request that it serves.
+/// The control plane's equivalent of a worker, with one session per request.
 #[derive(Debug)]
 struct Loopback {
     turn: RequestBatch,
@@ -62,7 +63,7 @@ struct Loopback {
     desk: Desk,
 }
 
-/// The requests under way.
+/// The in-flight requests, indexed by session number.
 #[derive(Debug, Default)]
 struct Desk {
     rows: Vec<Option<Row>>,
@@ -72,18 +73,18 @@ struct Desk {
 #[derive(Debug)]
 struct Row {
     session: Session,
-    /// Of the task that waits for the answer.
+    /// Waker of the task that awaits the response.
     waker: Option<Waker>,
-    /// Whether something has come that the session waited for.
+    /// Whether an event that the session was waiting for has arrived.
     is_told: bool,
     answered: Answered,
 }
 
-/// What was answered so far.
+/// The output of a request so far.
 #[derive(Debug, Default)]
 pub(crate) struct Answered {
     pub(crate) bytes: Vec<u8>,
-    /// The large values in it, and where each belongs.
+    /// Large values in the output, each with its offset in `bytes`.
     pub(crate) large: Vec<(usize, Insert)>,
 }
 
@@ -116,12 +117,13 @@ impl Desk {
 
 impl Loopback {
     fn new(shared: &Shared) -> Self {
-        // The workers' numbers are before its own.
+        // Use the first index after those of the workers.
         let turn = RequestBatch::new(&shared.node, shared.workers);
         Self { turn, clock: Clock::start(), desk: Desk::default() }
     }
 
-    /// One turn in which the beginning of `bytes` arrives on connection `idx`; how many were taken.
+    /// Runs one batch that feeds a prefix of `bytes` to session `idx`. Returns the number of bytes
+    /// consumed.
     fn turn(&mut self, idx: usize, bytes: &[u8], shared: &Shared) -> usize {
         let Some(row) = self.desk.row(idx) else { return bytes.len() };
         row.is_told = false;
@@ -144,7 +146,8 @@ impl Loopback {
             answered.large.extend(inserts.map(|insert| (start + insert.at, insert)));
             answered.bytes.extend_from_slice(&output.bytes);
         }
-        // At once, so that no value of this answer is held until the next one.
+        // Reset the batch now, so that it does not keep this response's values alive until the next
+        // request.
         self.turn.begin();
         if shared.shards.is_routed() {
             shared.shards.post.deliver();
@@ -152,7 +155,7 @@ impl Loopback {
         len
     }
 
-    /// Takes the mail of the other members and of the shards.
+    /// Processes messages from other members and from the shards.
     fn take_mail(&mut self, mailbox: &Mailbox, held: &BufferBudget) {
         for mail in mailbox.take() {
             match mail {
@@ -168,7 +171,7 @@ impl Loopback {
                 }
                 Mail::Unsent { ticket } => self.tell(ticket, Session::unsent),
                 Mail::Lost { to } => self.tell_all(|session| session.lost(to)),
-                // Workers read those.
+                // Only workers read peer connections.
                 Mail::Inlet(_) | Mail::RequestInlet(_) => {}
                 #[cfg(test)]
                 Mail::Hang(_) => {}
@@ -208,11 +211,13 @@ impl Row {
     }
 }
 
-/// Where requests are served that no worker reads: from any thread, one turn at a time.
+/// Executes requests that do not come through a worker. Usable from any thread; runs one batch at a
+/// time.
 #[derive(Debug)]
 pub(crate) struct Local {
     pub(crate) shared: Arc<Shared>,
-    /// For those who read a shard without a turn; one for all, so that a jump is noticed once.
+    /// Clock for callers that read a shard outside a batch. It is shared so that a clock jump is
+    /// detected only once.
     clock: SharedClock,
     loopback: Mutex<Loopback>,
 }
@@ -222,33 +227,34 @@ impl Local {
         Self { loopback: Mutex::new(Loopback::new(&shared)), clock: SharedClock::start(), shared }
     }
 
-    /// The time at which a shard may be read without a turn.
+    /// Returns the time to use when reading a shard outside a batch.
     pub(crate) fn now(&self) -> Now {
         let shards = &self.shared.shards;
         let check = |clock: &mut Clock| shards.check_clock(clock);
-        // Who is alone has no leases that a clock could be wrong about.
+        // A standalone node holds no leases, so a clock error cannot invalidate any.
         if shards.is_routed() { self.clock.now(check) } else { self.clock.now_unchecked(check) }
     }
 
-    /// Takes the mail of the other members and of the shards.
+    /// Processes messages from other members and from the shards.
     pub(super) fn take_mail(&self, mailbox: &Mailbox) {
         self.loopback.lock().take_mail(mailbox, &self.shared.node.held);
     }
 
-    /// The number of requests under way.
+    /// Returns the number of in-flight requests.
     pub(crate) fn under_way(&self) -> usize {
         let loopback = self.loopback.lock();
         loopback.desk.rows.len() - loopback.desk.free.len()
     }
 
-    /// Waits until no request is under way.
+    /// Waits until no request is in flight.
     pub(super) async fn answered(&self) {
         while self.under_way() > 0 {
             tokio::time::sleep(LOOK_AGAIN).await;
         }
     }
 
-    /// Has `session` served with the one request that is sent to it in two parts, as far as that goes at once.
+    /// Feeds one request, given in two parts, to `session`, and executes it as far as possible
+    /// without waiting.
     pub(crate) fn serve(self: &Arc<Self>, session: Session, parts: [&[u8]; 2]) -> Served {
         let idx = self.loopback.lock().desk.insert(session);
         for mut rest in parts {
@@ -261,7 +267,7 @@ impl Local {
     }
 }
 
-/// A request under way; what it holds is given back with it.
+/// Handle to an in-flight request. Dropping it releases the request's resources.
 #[derive(Debug)]
 pub(crate) struct Served {
     local: Arc<Local>,
@@ -281,12 +287,12 @@ impl Drop for Served {
 }
 
 impl Served {
-    /// Whether the answer is there.
+    /// Returns whether the response is complete.
     pub(crate) fn is_over(&self) -> bool {
         self.local.loopback.lock().desk.row(self.idx).is_none_or(|row| !row.is_waiting())
     }
 
-    /// What is answered, once that is there. It waits on a tokio runtime with a clock.
+    /// Waits for the complete response. Requires a tokio runtime with timers enabled.
     pub(crate) async fn end(self) -> Answered {
         while self.wait().await {
             self.local.loopback.lock().turn(self.idx, &[], &self.local.shared);
@@ -294,13 +300,14 @@ impl Served {
         self.take()
     }
 
-    /// What was answered so far.
+    /// Takes the output produced so far.
     pub(crate) fn take(&self) -> Answered {
         let mut loopback = self.local.loopback.lock();
         loopback.desk.row(self.idx).map(|row| std::mem::take(&mut row.answered)).unwrap_or_default()
     }
 
-    /// Waits until something has come, or what waits is to be looked at; false when nothing waits.
+    /// Waits for an event or for the session's next timer. Returns false if the request is not
+    /// waiting for anything.
     async fn wait(&self) -> bool {
         let until = {
             let mut loopback = self.local.loopback.lock();
@@ -324,26 +331,29 @@ impl Served {
 }
 
 impl State {
-    /// Serves one request on a key; `None` when the answer cannot be read, which is a mistake of ours.
+    /// Executes a key request. Returns `None` if the response cannot be parsed, which indicates a
+    /// bug.
     pub(super) async fn serve(&self, parts: &Parts, body: &[u8]) -> Option<Reply> {
         let head = plain_head(parts, body.len());
         self.serve_plain(&head, body).await
     }
 
-    /// Serves one request whose body is in the store's pages; `None` when the answer cannot be read.
+    /// Executes a request whose body is already in store pages. Returns `None` if the response
+    /// cannot be parsed.
     pub(super) async fn serve_received(&self, parts: &Parts, body: Body) -> Option<Reply> {
         let head = plain_head(parts, body.len());
         let answered = self.local.serve(Session::http_with(body), [&head, &[]]).end().await;
         reply_of(answered, head.starts_with(b"HEAD "))
     }
 
-    /// Serves one request that is in the plain form already; `None` when the answer cannot be read.
+    /// Executes a request that is already encoded as plain HTTP/1.1. Returns `None` if the response
+    /// cannot be parsed.
     pub(super) async fn serve_plain(&self, head: &[u8], body: &[u8]) -> Option<Reply> {
         let answered = self.local.serve(Session::http(), [head, body]).end().await;
         reply_of(answered, head.starts_with(b"HEAD "))
     }
 
-    /// Executes a command on a namespace, on all members that it concerns; its reply, in RESP2.
+    /// Executes a command in a namespace, on all members involved, and returns its RESP2 reply.
     pub(super) async fn command(&self, namespace: NamespaceId, words: &[&[u8]]) -> Vec<u8> {
         let now = self.now().unix();
         let record = ClientRecord::new(0, "control:0".into(), "control:0".into(), now);
@@ -354,7 +364,7 @@ impl State {
     }
 }
 
-/// Reads an answer back.
+/// Parses a request's output into a hyper response.
 fn reply_of(Answered { bytes, large }: Answered, is_head: bool) -> Option<Reply> {
     let asked = if is_head { Asked::Head } else { Asked::Other };
     let read = Decoder::new().decode(&bytes, asked).ok().flatten()?;
@@ -386,13 +396,14 @@ fn reply_of(Answered { bytes, large }: Answered, is_head: bool) -> Option<Reply>
     Some(response)
 }
 
-/// The host that a request is for: what its first line says, or HTTP/2 in its place, counts whatever `Host` says (RFC 9112, 3.2.2).
+/// Returns the target host. The authority in the request line, or the HTTP/2 `:authority`, takes
+/// precedence over `Host` (RFC 9112, 3.2.2).
 pub(super) fn host_of(parts: &Parts) -> Option<&[u8]> {
     let authority = parts.uri.authority().map(|authority| authority.as_str().as_bytes());
     authority.or_else(|| parts.headers.get(HOST).map(HeaderValue::as_bytes))
 }
 
-/// The head of a request as workers read it.
+/// Encodes the request head in the plain form that workers parse.
 pub(super) fn plain_head(parts: &Parts, body_len: usize) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut head = Head::request(&mut bytes, parts.method.as_str(), long_uri::target(parts));

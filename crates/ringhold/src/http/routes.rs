@@ -1,4 +1,5 @@
-//! The routes that workers do not serve, and the way of the others to [`Local`].
+//! Request routing in the control plane. Key requests go to [`Local`], and all others to their API
+//! handler.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ use super::server::upload::Upload;
 use crate::clock::Clock;
 use crate::shared::Shared;
 
-/// What all requests of the control plane share.
+/// State shared by all control plane requests.
 #[derive(Debug)]
 pub(super) struct State {
     pub(super) shared: Arc<Shared>,
@@ -41,7 +42,7 @@ pub(super) struct State {
     clock: Mutex<Clock>,
     pub(super) bodies: Shares,
     pub(super) operations: Arc<Operations>,
-    /// About what was changed.
+    /// State of the invalidation polls of near caches.
     pub(super) questions: Questions,
 }
 
@@ -60,12 +61,12 @@ impl State {
             told.json(now).iter().map(Value::to_string).collect()
         });
         let bodies = Shares::new(bodies_len_max);
-        // Another process has another number.
+        // Seed with the run id, so that poll ids differ between processes.
         let questions = Questions::new(HashSeed::new(0).hash(shared.node.run_id.as_bytes()));
         Self { shared, local, clock, bodies, operations, questions }
     }
 
-    /// Counts a connection that is gone.
+    /// Records that a connection has closed.
     pub(super) fn left(&self) {
         self.shared.left();
     }
@@ -74,12 +75,12 @@ impl State {
         self.clock.lock().now()
     }
 
-    /// A clock that goes on from where this one is.
+    /// Returns a clock that continues from this one's current time.
     pub(super) fn clock(&self) -> Clock {
         self.clock.lock().clone()
     }
 
-    /// Answers a request, whatever it is.
+    /// Handles any request and adds the node and map headers to the response.
     pub(super) async fn answer(
         self: &Arc<Self>,
         request: Request<Incoming>,
@@ -165,7 +166,7 @@ impl State {
         }
     }
 
-    /// The keys of a namespace, listed or deleted.
+    /// Lists or deletes the keys of a namespace.
     async fn keys_of(self: &Arc<Self>, namespace: Option<&str>, parts: &Parts) -> Reply {
         match (self.named(namespace), &parts.method) {
             (None, _) => self.no_such_namespace(),
@@ -175,7 +176,7 @@ impl State {
         }
     }
 
-    /// An operation of any node; with `DELETE` it ends.
+    /// Returns an operation of any node, or cancels it on `DELETE`.
     async fn operation(&self, id: &str, parts: &Parts) -> Reply {
         if let Some(told) = self.others_operation(id, parts).await {
             return told;
@@ -197,7 +198,7 @@ impl State {
         self.cancelled(&operation.json(self.now()))
     }
 
-    /// Answers who has cancelled an operation, given what it is since.
+    /// Builds the response to a cancellation, given the operation's state afterwards.
     pub(super) fn cancelled(&self, operation: &Value) -> Reply {
         match operation["cannot_cancel"].as_str() {
             Some(why) => self.problem(409, "cannot-cancel", why),
@@ -217,7 +218,7 @@ impl State {
             field(AUTHORIZATION),
             &self.shared.node,
         )?;
-        // Health is never behind a password.
+        // Health checks never require a password.
         if is_health && refusal.status == 401 {
             return None;
         }
@@ -283,7 +284,7 @@ impl State {
         plain("text/plain", text)
     }
 
-    /// What the cluster misses, in lines.
+    /// Reports degraded slots and missing voters, one per line.
     fn missing(&self, map: &Map) -> String {
         let slots = format!("degraded slots: {}\n", SlotCounts::of(map).degraded);
         match self.shared.board.keepers().missing_voters(map) {
@@ -305,7 +306,7 @@ impl State {
         reply
     }
 
-    /// The body of a request that brings JSON, of at most `len_max` bytes.
+    /// Reads a JSON request body of at most `len_max` bytes.
     pub(super) async fn json_body(
         &self,
         parts: &Parts,
@@ -314,7 +315,7 @@ impl State {
     ) -> Result<Gathered<'_>, Reply> {
         let is_json = parts.headers.get(CONTENT_TYPE).is_none_or(|content_type| {
             let essence = content_type.to_str().unwrap_or_default().split(';').next();
-            // The second is what `curl --data` says unasked.
+            // `curl --data` sends the second type by default.
             ["application/json", "application/x-www-form-urlencoded"]
                 .iter()
                 .any(|known| essence.is_some_and(|e| e.trim().eq_ignore_ascii_case(known)))
@@ -329,7 +330,8 @@ impl State {
     }
 }
 
-/// The methods of a path, for 405; who answers GET answers HEAD.
+/// Returns the `Allow` header value for a 405 response. A path that supports GET also supports
+/// HEAD.
 fn allowed(path: &str) -> String {
     let mut methods: Vec<&str> = routes::of(path).map(|route| route.method).collect();
     if methods.contains(&"get") {

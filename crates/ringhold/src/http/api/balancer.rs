@@ -1,7 +1,8 @@
-//! The balancer over HTTP: what it decided, what it would do now, why, and when it may act.
+//! HTTP endpoints of the balancer: settings, past decisions, the current plan and explanations.
 //!
-//! The metadata leader decides; any node tells. What was decided is in the map, and what would be is computed here as it is there, from the loads that
-//! all nodes tell.
+//! The metadata leader makes the decisions, but any node can report on them. Past decisions are
+//! stored in the map. The current plan is computed here in the same way as on the leader, from the
+//! load reports of all nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +28,7 @@ use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 use crate::http::server::upload::Upload;
 
-/// Settings of the balancer; what is missing stays.
+/// A partial update of the balancer settings. Omitted fields keep their values.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct BalancerChange {
@@ -48,7 +49,7 @@ struct BalancerChange {
 }
 
 impl BalancerChange {
-    /// What the balancer is to be told; `None`: a number is none of these.
+    /// Returns `now` with this update applied, or `None` if a value is out of range.
     fn applied_to(&self, now: Tuning) -> Option<Tuning> {
         let level = |told: Option<f64>, now: Level| match told {
             None => Some(now),
@@ -101,19 +102,19 @@ fn tuning_json(map: &Map) -> Value {
     })
 }
 
-/// What the balancer would see now.
+/// The balancer's assessment of the current load.
 struct Seen {
     scales: LoadModel,
-    /// What it would decide, if it began now.
+    /// The decision that the balancer would make now.
     decision: Decision,
-    /// Whether there is reason to begin.
+    /// Whether the imbalance is large enough to act on.
     is_due: bool,
-    /// For how many milliseconds it tries nothing more, since what it did about that of late has hardly helped.
+    /// Remaining backoff in milliseconds, after recent moves for the same cause had little effect.
     waits_ms: u64,
 }
 
 impl State {
-    /// Answers what is asked of the balancer: `part` is the end of the path.
+    /// Handles a balancer request. `part` is the last segment of the path.
     pub(crate) async fn balancer(&self, part: &str, parts: &Parts, body: Upload) -> Reply {
         let Some(view) = self.shared.board.view() else { return self.no_member() };
         let map = &view.map;
@@ -163,11 +164,11 @@ impl State {
         view.map_or_else(|| self.no_member(), |view| json_reply(&tuning_json(&view.map)))
     }
 
-    /// Asks all nodes for their loads, and weighs them.
+    /// Collects load reports from all nodes and evaluates them.
     ///
     /// # Errors
     ///
-    /// Who does not tell its load, or one that cannot be.
+    /// A message if a node's load report is missing or implausible.
     async fn seen(&self, map: &Map) -> Result<Seen, String> {
         let told = self.ask_all(&[b"CLUSTER", b"LOAD-REPORT"]).await;
         let told = told.ok_or("one of the nodes does not tell its load")?;
@@ -186,7 +187,7 @@ impl State {
             format!("{name} does not tell its load, or one that cannot be")
         })?;
         let waits_ms = |cause| waits_ms(&map.balancing, cause, (scales.top(), now_ms));
-        // What the leader would go on with, or else what it waits for.
+        // Prefer a cause that the leader would act on now over one that is in backoff.
         let first = scales.causes().min_by_key(|cause| waits_ms(*cause) > 0);
         let next = (map.balancing.next(), now_ms);
         let (decision, _) = scales.decide(first.unwrap_or(Cause::Load), next);
@@ -210,7 +211,7 @@ impl State {
         })
     }
 
-    /// Why the balancer does now what it does, or nothing.
+    /// Explains why the balancer is or is not moving slots.
     async fn state_words(&self, map: &Map, seen: &Seen) -> String {
         let tuning = map.balancing.tuning;
         let is_measuring =
@@ -242,7 +243,7 @@ impl State {
         }
     }
 
-    /// What to say of the key of a slot that is asked for most.
+    /// Returns a sentence that names the most requested key of `slot`, or an empty string.
     async fn hottest_key(&self, slot: Slot) -> String {
         let told = self.ask_all(&[b"CLUSTER", b"HOT-KEYS", b"256"]).await.unwrap_or_default();
         let mut rows = told.chunks_exact(6);
@@ -252,7 +253,7 @@ impl State {
         })
     }
 
-    /// Why a node has what it has, or a slot is where it is.
+    /// Explains the load of a node or the placement of a slot.
     async fn why(&self, map: &Map, seen: &Seen, query: &str) -> Reply {
         if let Some((node, record)) = query.strip_prefix("node=").and_then(|id| find(map, id)) {
             let level = seen.scales.levels().find(|(of, _)| *of == node).map(|(_, level)| level);
@@ -276,7 +277,7 @@ impl State {
             map.balancing.decisions.iter().filter(|it| it.has_moved(slot)).collect();
         let primary = map.slot(slot).primary.and_then(|member| map.node(member.node));
         let primary = primary.map(|record| record.name.to_string());
-        // The last one counts if it is the reason still.
+        // The latest decision explains the placement only if its target node still holds the slot.
         let has_it = |it: &&&Decision| {
             let to = it.shifts.iter().find(|shift| shift.slots.contains(slot)).map(|it| it.to);
             map.slot(slot).isr.iter().any(|member| Some(member.node) == to)

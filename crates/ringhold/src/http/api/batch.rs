@@ -1,4 +1,4 @@
-//! `POST /v1/batch`: many operations in one request, each served as if it had come alone.
+//! `POST /v1/batch`: several operations in one request, each executed as an independent request.
 
 use std::fmt;
 
@@ -14,16 +14,16 @@ use crate::http::json::{bytes_json, bytes_of};
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::upload::Upload;
 
-/// The most operations of a batch.
+/// Maximum number of operations in a batch.
 const OPERATIONS_MAX: usize = 1000;
-/// The most bytes of a batch, and of the values that it answers.
+/// Size limit in bytes for the request body, and for the values in the response.
 const BATCH_LEN_MAX: usize = 16 * 1024 * 1024;
-/// The most characters of an error that are told.
+/// Maximum number of characters of a parse error that are included in a response.
 const ERROR_LEN_MAX: usize = 300;
-/// How many operations are executed before others are served.
+/// Number of operations executed before yielding to other requests.
 const STEP: usize = 32;
 
-/// What is to be done.
+/// The request body.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Batch {
@@ -31,15 +31,15 @@ struct Batch {
     operations: Vec<One>,
 }
 
-/// What the error says of a batch that is too long.
+/// Text of the deserialization error for a batch with more than [`OPERATIONS_MAX`] operations.
 const TOO_MANY: &str = "too many operations";
 
-/// Reads operations until there are too many: what follows is not looked at.
+/// Deserializes the operations, and stops parsing as soon as there are too many.
 fn operations_of<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<One>, D::Error> {
     deserializer.deserialize_seq(Operations)
 }
 
-/// At most [`OPERATIONS_MAX`] operations.
+/// Visitor that accepts at most [`OPERATIONS_MAX`] operations.
 struct Operations;
 
 impl<'de> Visitor<'de> for Operations {
@@ -97,7 +97,7 @@ enum Op {
 }
 
 impl One {
-    /// The request that it stands for: head and body. `Err` says what is missing.
+    /// Builds the head and body of the equivalent HTTP request. `Err` describes the invalid field.
     fn request(
         &self,
         authorization: Option<&HeaderValue>,
@@ -162,7 +162,8 @@ impl One {
     }
 }
 
-/// What an error says, without what a sender could have put into it: quotation marks, line breaks, many characters.
+/// Returns the error text, truncated and without quotes, backslashes or control characters, because
+/// it may echo client input.
 fn plain_text(error: &serde_json::Error) -> String {
     let text = error.to_string();
     let plain = |char: char| if char.is_control() || "\"\\".contains(char) { '\'' } else { char };
@@ -170,7 +171,7 @@ fn plain_text(error: &serde_json::Error) -> String {
 }
 
 impl State {
-    /// Executes a batch; the status of each operation is in the answer.
+    /// Executes a batch. The response contains a status for each operation.
     pub(crate) async fn batch(&self, parts: &Parts, body: Upload) -> Reply {
         let body = match self.json_body(parts, body, BATCH_LEN_MAX).await {
             Ok(body) => body,

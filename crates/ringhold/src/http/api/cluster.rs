@@ -1,4 +1,4 @@
-//! The cluster over HTTP: the map as this node knows it, and where a key is.
+//! Cluster endpoints: this node's view of the map, forced takeover and key location.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,17 +25,17 @@ use crate::cluster::{Keepers, SlotsOf, settings_json, state_name};
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 
-/// The longest wait for a newer map.
+/// Maximum duration of a long poll for a newer map.
 const WAIT_MAX: Duration = Duration::from_secs(60);
-/// How long it takes at most until who waits sees that the node stops.
+/// Interval at which a waiting request checks whether the node is shutting down.
 pub(crate) const WAIT_STEP: Duration = Duration::from_millis(500);
-/// How long a request waits for a decision of the cluster.
+/// How long a request waits for a cluster command to commit.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(10);
-/// After so long without one it is asked for again.
+/// Interval at which an uncommitted command is resent.
 const DECISION_REPEAT: Duration = Duration::from_secs(1);
 
 impl State {
-    /// The map; of a caller who knows it and waits, the next one.
+    /// Returns the map. With `after` and `wait`, first waits for a newer one.
     pub(crate) async fn cluster(&self, parts: &Parts) -> Reply {
         let Some(asked) = Asked::parse(long_uri::query(parts)) else {
             let detail =
@@ -44,7 +44,8 @@ impl State {
         };
         if let Some(after) = asked.after {
             let over = Instant::now() + asked.wait;
-            // Whether there was one or not, the map is the answer. Who waits must not hold up a node that stops.
+            // Respond with the current map even if no newer one arrives. Wait in steps so that a
+            // long poll does not delay shutdown.
             while !self.shared.node.process.is_draining.load(Relaxed) {
                 let step = over.min(Instant::now() + WAIT_STEP);
                 let newer = timeout_at(step, self.shared.board.await_newer(after)).await;
@@ -80,13 +81,13 @@ impl State {
         reply
     }
 
-    /// Has the cluster decide on a command, until the map that this node acts on is as `is_done` wants it. False: it is not
-    /// within [`DECISION_TIMEOUT`], and may yet be.
+    /// Proposes `command` repeatedly until this node's map satisfies `is_done`. Returns false after
+    /// [`DECISION_TIMEOUT`]; the command may still commit later.
     pub(crate) async fn decide(&self, command: &Command, is_done: impl Fn(&Map) -> bool) -> bool {
         let decided = async {
             loop {
                 self.shared.shards.post.operate(command.clone());
-                // Who led the metadata may have gone with the command.
+                // Resend: the command is lost if the metadata leader fails.
                 if timeout(DECISION_REPEAT, self.shared.board.await_map(&is_done)).await.is_ok() {
                     return;
                 }
@@ -95,7 +96,7 @@ impl State {
         timeout(DECISION_TIMEOUT, decided).await.is_ok()
     }
 
-    /// Has this node decide alone, when most voters of the cluster are gone for good.
+    /// Makes this node the sole voter, to recover from the permanent loss of a quorum.
     pub(crate) async fn force_takeover(&self, parts: &Parts) -> Reply {
         let board = &self.shared.board;
         let Some(view) = board.view() else { return self.no_member() };
@@ -136,7 +137,7 @@ impl State {
         self.problem(503, "undecided", detail)
     }
 
-    /// Who has a key, which is percent-encoded.
+    /// Returns the slot and owners of `key`, which is percent-encoded.
     pub(crate) fn locate(&self, key: &str) -> Reply {
         let Some(view) = self.shared.board.view() else { return self.no_member() };
         let key: Vec<u8> = percent_encoding::percent_decode_str(key).collect();
@@ -165,12 +166,12 @@ impl State {
     }
 }
 
-/// What is asked of the map.
+/// Query parameters of `GET /v1/cluster`.
 struct Asked {
     has_slots: bool,
-    /// The slots are told for programs.
+    /// Whether to return the slots in the compact form meant for client libraries.
     is_packed: bool,
-    /// A newer map than this is waited for.
+    /// Wait for a map with an index above this one.
     after: Option<u64>,
     wait: Duration,
 }
@@ -212,7 +213,8 @@ fn map_json(map: &Map, has_slots: bool, keepers: &Keepers) -> Value {
     json
 }
 
-/// Who keeps the map: while a voter is missing, the next death may leave the cluster without a majority.
+/// Describes the metadata leader and voters. While a voter is missing, one more failure may cost
+/// the cluster its quorum.
 fn metadata_json(map: &Map, keepers: &Keepers) -> Value {
     let voters = keepers.live_voters(map);
     json!({
@@ -246,7 +248,7 @@ pub(crate) fn node_json(map: &Map, id: NodeId, record: &NodeRecord) -> Value {
     })
 }
 
-/// The slots, each run of neighbours that the same nodes have as one.
+/// Lists the slots, merging consecutive slots with the same owners into ranges.
 fn ranges(map: &Map) -> Vec<Value> {
     let mut ranges = Vec::new();
     let mut slots = Slot::all().peekable();
@@ -274,8 +276,11 @@ fn ranges(map: &Map) -> Vec<Value> {
     ranges
 }
 
-/// The owners of all slots in a form that stays small however they are mixed: each list of owners once, the live primary first (null: there is none), and for each slot the number of
-/// its list, 16 bits, the higher byte first, all in base64.
+/// Encodes the owners of all slots in a form that stays small however the slots are interleaved.
+///
+/// `owners` holds each distinct owner list once, with the live primary first (null if there is
+/// none). `slots` holds each slot's index into `owners` as a big-endian 16-bit integer, all in
+/// base64.
 fn packed(map: &Map) -> Value {
     let mut groups: Vec<Vec<Option<u32>>> = Vec::new();
     let mut numbers: BTreeMap<Vec<Option<u32>>, u16> = BTreeMap::new();

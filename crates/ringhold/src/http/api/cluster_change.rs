@@ -1,4 +1,4 @@
-//! A change of the map that an operator wants, what it risks, and what takes it back.
+//! A map change requested by an operator, with its warnings and the commands that undo it.
 
 use std::sync::Arc;
 
@@ -9,30 +9,34 @@ use ringhold_types::id::{MapIdx, NodeId};
 
 use super::move_progress::Phase;
 
-/// Without `auto_reset` no lease ends what a node serves alone ([`ringhold_cluster::map::view::View::has_meta_lease`]).
+/// Warning for declaring a node dead while `auto_reset` is off. In that mode no lease stops a node
+/// from serving the slots that only it holds
+/// ([`ringhold_cluster::map::view::View::has_meta_lease`]).
 const MAY_BE_ALIVE: &str = "auto_reset is off: if the node is only cut off, it goes on serving the slots that only it has, \
     and what its clients write there is lost: make sure that its process has ended";
 
-/// A change of the map, and what comes of it.
+/// A change to the cluster map and its consequences.
 pub(crate) struct Change {
     pub(crate) kind: &'static str,
     pub(crate) node: Option<String>,
-    /// What moves slots, in this order; empty: they move already, or are where they belong.
+    /// Commands that start the migration, in order. Empty if the slots are already moving or in
+    /// place.
     pub(crate) first: Vec<Command>,
-    /// What is done once they have moved.
+    /// Command to run once the slots have moved.
     pub(crate) last: Option<Command>,
-    /// Slots whose only copy is lost by it.
+    /// Number of slots that lose their only replica.
     pub(crate) lost: usize,
 }
 
 impl Change {
-    /// What its operator is to know, given the map before it.
+    /// Returns warnings for the operator, given the map before the change.
     pub(crate) fn warnings(&self, before: &Map) -> Vec<String> {
         let mut after = before.clone();
         after.apply(MapIdx(before.idx.0 + 1), 0, &self.first);
         let missing = |map: &Map| usize::from(map.settings.replicas).saturating_sub(map.takers());
         let mut warnings = Vec::new();
-        // A node that is dead was missing before, but might have come back.
+        // A dead node was already missing before its removal, but until then it could have
+        // returned.
         if missing(&after) > if self.kind == "remove" { 0 } else { missing(before) } {
             let (copies, wanted) = (after.takers(), after.settings.replicas);
             warnings.push(format!(
@@ -46,13 +50,14 @@ impl Change {
         warnings
     }
 
-    /// The commands that take it back, given the map before it.
+    /// Returns the commands that undo the change, given the map before it.
     pub(crate) fn way_back(&self, before: &Map) -> Vec<Command> {
         let changing = self.first.iter().filter(|command| before.is_changed_by(0, command));
         changing.rev().filter_map(|command| opposite(command, before)).collect()
     }
 
-    /// Why it cannot be taken `back`, now that `map` shows its first commands; `None`: it can.
+    /// Returns the reason why `back` can no longer undo the change, or `None` if it can. `map`
+    /// already reflects the change's first commands.
     pub(crate) fn why_final(
         &self,
         back: &[Command],
@@ -70,7 +75,7 @@ impl Change {
             _ if back.is_empty() => {
                 Some("an earlier request has made this change: ask for the opposite one")
             }
-            // It ends its process as soon as it holds nothing, and does not ask.
+            // A leaving node exits as soon as it holds no slots, without waiting for confirmation.
             (_, Some(Command::DeclareDead { member, .. }))
                 if phase != Phase::Copying || !map.is_alive(*member) =>
             {
@@ -87,18 +92,20 @@ impl Change {
     }
 }
 
-/// Whether any other node takes data.
+/// Returns whether any node other than `node` accepts data.
 pub(crate) fn has_others(map: &Map, node: NodeId) -> bool {
     map.nodes().any(|(other, record)| other != node && record.takes_data())
 }
 
-/// What restores that which `command` changes of `before`; `None`: nothing does.
+/// Returns the command that restores the state of `before` after `command`, or `None` if there is
+/// none.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the others are final, or no operator's")]
 fn opposite(command: &Command, before: &Map) -> Option<Command> {
     Some(match *command {
         Command::SetNode { node, state: wanted, .. } => {
             let record = before.node(node)?;
-            // The drain or removal that this change has replaced is over, and nobody would end another.
+            // This change superseded a drain or removal. That operation has ended, so nothing would
+            // complete the drain or removal if its state were restored.
             let is_replaced = record.state.gives_up() && record.state != wanted;
             let state = if is_replaced { NodeState::Standby } else { record.state };
             Command::SetNode { node, state, weight: record.announced.weight }

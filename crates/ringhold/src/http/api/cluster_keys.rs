@@ -1,4 +1,4 @@
-//! Lists and deletions over the whole cluster: commands of this node's own, which all members execute.
+//! Cluster-wide key listing and deletion, built on internal `SCAN` and `UNLINK` commands.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -13,13 +13,14 @@ use super::keys::Asked;
 use super::operations::Operation;
 use crate::http::routes::{Reply, State};
 
-/// Replies of our own commands.
+/// Decoder limits for replies to internal commands, which are trusted.
 const LIMITS: Limits = Limits { bulk_len_max: usize::MAX / 2, elements_max: usize::MAX / 4 };
-/// The keys that one step of a deletion looks at.
+/// Number of keys scanned per deletion step.
 const STEP_KEYS: u64 = 1000;
 
 impl State {
-    /// The keys of a page, and where the next begins; `None`: some slots are not served now.
+    /// Returns one page of keys and the start of the next page, or `None` if some slots are
+    /// unavailable.
     pub(crate) async fn page_of_all(
         &self,
         namespace: NamespaceId,
@@ -32,7 +33,8 @@ impl State {
         keys.sort_by_cached_key(|key| Place::of_key(key, seed));
         let limit = usize::try_from(asked.limit).unwrap_or(usize::MAX);
         if let Some(key) = keys.get(limit) {
-            // Keys of equal place are listed together, or one of them would be missed.
+            // Keys at the same position must be on the same page, or the cursor would skip one of
+            // them.
             let place = Place::of_key(key, seed);
             let end = keys.partition_point(|key| Place::of_key(key, seed) < place);
             if end > 0 {
@@ -43,7 +45,8 @@ impl State {
         Some((keys, next))
     }
 
-    /// Keys with a prefix from a place on, and where to go on.
+    /// Scans for keys with `prefix`, starting at `from`. Returns them with the position to resume
+    /// at.
     async fn scan(
         &self,
         namespace: NamespaceId,
@@ -71,7 +74,7 @@ impl State {
         self.problem(refusal.status, refusal.code, refusal.detail)
     }
 
-    /// Deletes until nothing is left or nobody wants it.
+    /// Deletes matching keys across the cluster until none remain or the operation is canceled.
     pub(crate) async fn clear_all(
         self: Arc<Self>,
         operation: Arc<Operation>,
@@ -81,7 +84,7 @@ impl State {
         while let Some(from) = place.filter(|_| !operation.is_cancelled()) {
             let page = self.scan(namespace, (from, &prefix), STEP_KEYS).await;
             let Some((keys, next)) = page else {
-                // Some slots are not served at the moment.
+                // Some slots are temporarily unavailable: retry.
                 tokio::task::yield_now().await;
                 continue;
             };
@@ -103,7 +106,7 @@ impl State {
     }
 }
 
-/// The pattern of the keys that begin with `prefix`.
+/// Returns a glob pattern that matches the keys starting with `prefix`.
 fn pattern_of(prefix: &[u8]) -> Vec<u8> {
     let mut pattern = Vec::with_capacity(prefix.len() + 1);
     for &byte in prefix {

@@ -1,4 +1,4 @@
-//! `GET /v1/cluster/events`: what happens in the cluster, for as long as somebody reads it.
+//! `GET /v1/cluster/events`: a stream of cluster events in server-sent events format.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -15,11 +15,11 @@ use crate::cluster::{Piece, map_event};
 use crate::http::routes::{Reply, State};
 use crate::http::server::body::Answer;
 
-/// While nothing happens a reader is sent a comment so often: it shows both sides that the other is there.
+/// Interval of keep-alive comments on an idle stream. They let both sides detect a dead connection.
 const BEAT_PERIOD: Duration = Duration::from_secs(10);
 
 impl State {
-    /// Begins to tell events: those after the map that the reader saw last, or from now on.
+    /// Starts an event stream after the map index in `Last-Event-ID`, or at the current map.
     pub(crate) fn events(self: &Arc<Self>, parts: &Parts) -> Reply {
         let last = parts.headers.get("last-event-id");
         let after = last.map(|id| id.to_str().ok().and_then(|id| id.parse().ok()));
@@ -32,15 +32,17 @@ impl State {
             None => None,
         };
         let Some(view) = self.shared.board.view() else { return self.no_member() };
-        // An id that is not reached yet is of a cluster before this one, or of a node that is ahead: who has it is told where we are.
+        // An id above the current index comes from an earlier cluster or from a node that is ahead.
+        // Send such a client the current map.
         let begin = match after.filter(|&after| after <= view.map.idx.0) {
             Some(after) => Piece { text: String::new(), idx: after },
             None => Piece { text: map_event(&view.map), idx: view.map.idx.0 },
         };
-        // One piece waits beside the one that is being sent: who reads slowly is told more when it has taken that.
+        // Buffer only one chunk in addition to the one being sent, so a slow client exerts
+        // backpressure.
         let (sender, receiver) = mpsc::channel(1);
         let mut notices = 0;
-        // Those of before may be over.
+        // Skip earlier notices, which may no longer apply.
         self.shared.board.notices_after(&mut notices);
         drop(tokio::spawn(Arc::clone(self).tell(begin, notices, sender)));
         let mut reply = Reply::new(Answer::streamed(receiver));
@@ -50,7 +52,8 @@ impl State {
         reply
     }
 
-    /// Tells events until the reader is gone or the node stops; of notices those after the first `notices`.
+    /// Sends events until the client disconnects or the node shuts down. Skips the first `notices`
+    /// notices.
     async fn tell(self: Arc<Self>, begin: Piece, mut notices: u64, sender: mpsc::Sender<Bytes>) {
         let mut told = begin;
         loop {
@@ -67,14 +70,15 @@ impl State {
         }
     }
 
-    /// Waits for a map after that of index `idx`, or a notice, but not for long: what is to be sent then. `None`: nothing any more.
+    /// Waits for a map newer than `idx`, a notice, or the keep-alive interval. Returns the text to
+    /// send (empty for a new map), or `None` if the stream should end.
     async fn await_event(
         &self,
         idx: u64,
         notices: &mut u64,
         sender: &mpsc::Sender<Bytes>,
     ) -> Option<String> {
-        // Who sends nothing for too long is taken for gone.
+        // Send keep-alives often enough that the idle timeout does not close the connection.
         let most = self.shared.idle_timeout().map_or(BEAT_PERIOD, |idle| idle / 3);
         let over = Instant::now() + most.min(BEAT_PERIOD);
         while !self.shared.node.process.is_draining.load(Relaxed) && !sender.is_closed() {

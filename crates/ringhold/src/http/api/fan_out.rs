@@ -1,4 +1,5 @@
-//! What other nodes know: each of its own load, and of the operations that it began, while a client may be with any.
+//! Queries that fan out to all nodes. Each node tracks only its own load and the operations that it
+//! started, but a client may be connected to any node.
 
 use std::time::Duration;
 
@@ -12,13 +13,14 @@ use tokio::time::timeout;
 use super::operations::node_of;
 use crate::http::routes::{Reply, State, json_reply};
 
-/// How long the others are waited for.
+/// How long to wait for the replies of the other nodes.
 const TELL_MAX: Duration = Duration::from_secs(3);
-/// Answers of the cluster's own nodes.
+/// Decoder limits for replies from cluster nodes.
 const LIMITS: Limits = Limits { bulk_len_max: 16 << 20, elements_max: 1 << 20 };
 
 impl State {
-    /// The texts that all nodes answer to a command, one after another; `None`: one of the nodes does not answer.
+    /// Runs a command on all nodes and returns the bulk strings of their replies, concatenated.
+    /// Returns `None` if any node fails to reply.
     pub(crate) async fn ask_all(&self, words: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
         let answer = timeout(TELL_MAX, self.command(NamespaceId::DEFAULT, words)).await.ok()?;
         let reply = Decoder::new(LIMITS).decode(&answer).ok()??;
@@ -30,12 +32,14 @@ impl State {
         is_list.then(|| reply.items().filter_map(text_of).collect())
     }
 
-    /// The operations of all nodes, after the one of this id was cancelled (empty: none is); `None`: one of the nodes does not answer.
+    /// Returns the operations of all nodes, after canceling the one with the given id (none if the
+    /// id is empty). Returns `None` if any node fails to reply.
     async fn told_operations(&self, cancelled: &str) -> Option<Vec<Value>> {
         let told = self.ask_all(&[b"CLUSTER", b"OPERATIONS", cancelled.as_bytes()]).await?;
         let mut all: Vec<Value> =
             told.iter().filter_map(|text| serde_json::from_slice(text).ok()).collect();
-        // A witness is not asked by the others, nor by itself.
+        // The fan-out skips witnesses, even when it starts on one, so add this node's own
+        // operations.
         let own = self.operations.json(self.now()).into_iter();
         let missing = own.filter(|own| all.iter().all(|told| told["id"] != own["id"]));
         all.extend(missing.collect::<Vec<_>>());
@@ -43,14 +47,15 @@ impl State {
         Some(all)
     }
 
-    /// All operations; if one of the nodes does not answer, those of this one.
+    /// Lists the operations of all nodes, or only this node's if any node fails to reply.
     pub(crate) async fn all_operations(&self) -> Reply {
         let all = self.told_operations("").await;
         let all = all.unwrap_or_else(|| self.operations.json(self.now()));
         json_reply(&json!({ "operations": all }))
     }
 
-    /// What another node answers of the operation `id` that it began; `None`: it is this one's, or nobody's.
+    /// Reads or cancels operation `id` on the node that started it. Returns `None` if the operation
+    /// is local or unknown.
     pub(crate) async fn others_operation(&self, id: &str, parts: &Parts) -> Option<Reply> {
         let name = node_of(id).filter(|name| *name != self.shared.node.name)?;
         let view = self.shared.board.view()?;

@@ -1,4 +1,4 @@
-//! `GET /v1/changes`: what was changed lately, for clients that keep values.
+//! `GET /v1/changes`: recent invalidations, polled by clients with a near cache.
 
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::http::request::Parts;
@@ -9,7 +9,7 @@ use crate::http::server::body::Answer;
 use crate::http::server::long_uri;
 
 impl State {
-    /// Answers a client who names the question before, if there was one.
+    /// Returns the invalidations since the client's previous poll, which `since` identifies.
     pub(crate) fn changes(&self, parts: &Parts) -> Reply {
         let since = match long_uri::query(parts) {
             "" => None,

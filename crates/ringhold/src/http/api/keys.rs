@@ -1,4 +1,4 @@
-//! Requests on keys, on many keys, and on those who wait for one.
+//! Key endpoints: single-key requests, waiting for a fill lease, listing and bulk deletion.
 
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
@@ -28,25 +28,25 @@ use crate::http::server::read_body::Received;
 use crate::http::server::upload::Upload;
 use crate::shared::Shared;
 
-/// The keys on a page of a list: when nothing is said, and at most.
+/// Default and maximum number of keys on a page.
 const PAGE_KEYS: u64 = 100;
 const PAGE_KEYS_MAX: u64 = 1000;
-/// The most entries that are looked at for one page, or in one step of a deletion.
+/// Maximum number of entries scanned for one page or in one deletion step.
 const WALK_MAX: u64 = 10_000;
-/// The slots that are cleared in one step.
+/// Number of slots cleared per step.
 const SLOTS_PER_STEP: u16 = 256;
-/// How long a deletion is waited for before it is answered as going on.
+/// How long a request waits for a deletion to finish before it responds with 202.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The longest that a caller can wait for another's fill.
+/// Maximum time that a client may wait for another client's fill.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 const FILL_LEASE: &str = ":fill-lease";
-/// How often a key is asked for whose fill lease another member has.
+/// Polling interval for a key whose fill lease is managed by another member.
 const ASK_AGAIN_EVERY: Duration = Duration::from_millis(20);
 
 impl State {
-    /// A request on a key: received, then served as a worker would.
+    /// Receives the body of a key request, then executes the request as a worker would.
     pub(crate) async fn key(&self, parts: &Parts, body: Upload) -> Reply {
-        // Before a byte of the body is taken, which takes memory from others.
+        // Check access before reading the body, which draws on memory shared with other clients.
         if let Some(refusal) = self.refused(parts, false) {
             return refusal;
         }
@@ -79,7 +79,8 @@ impl State {
         served.unwrap_or_else(|| self.problem(500, "internal", "the answer could not be read"))
     }
 
-    /// Asks again when the key's lease has ended, until there is another answer than `reply` or `wait` is over.
+    /// Retries each time the key's fill lease ends, until the status is no longer 202 or `wait` has
+    /// elapsed.
     async fn wait_for_fill(&self, parts: &Parts, wait: Duration, mut reply: Reply) -> Reply {
         let Some(Resource::Key { namespace, key }) = resource(long_uri::path(parts)) else {
             return reply;
@@ -99,7 +100,7 @@ impl State {
         while reply.status() == StatusCode::ACCEPTED && tokio::time::Instant::now() < over {
             let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
             if !self.shared.shards.read(shard).is_ours(at.slot) {
-                // The lease is another member's, who tells nobody of its end.
+                // Another member manages the lease and sends no notification when it ends, so poll.
                 drop(tokio::time::timeout(ASK_AGAIN_EVERY, pending::<()>()).await);
             } else if let Some(again) = end_of(&waker) {
                 let lease = again.remaining(self.now().unix()) + Duration::from_millis(1);
@@ -108,7 +109,7 @@ impl State {
                     Some(_) => Poll::Pending,
                     None => Poll::Ready(()),
                 });
-                // That the time is over says as much as that the lease has ended: ask again.
+                // Retry on a timeout as well as when the lease ends.
                 drop(tokio::time::timeout_at(until, ended).await);
             }
             reply = self.serve_key(parts, &[]).await;
@@ -124,7 +125,7 @@ impl State {
         reply
     }
 
-    /// A page of the keys of a namespace.
+    /// Returns one page of a namespace's keys.
     pub(crate) async fn list(&self, namespace: NamespaceId, parts: &Parts) -> Reply {
         let Ok(asked) = Asked::parse(long_uri::query(parts)) else {
             return self.problem(
@@ -153,7 +154,8 @@ impl State {
         page(&keys, next)
     }
 
-    /// Deletes all keys of a namespace, or those with a prefix; in steps, so that others are served meanwhile.
+    /// Deletes all keys of a namespace, or those with a prefix. Works in steps so that other
+    /// requests are served meanwhile.
     pub(crate) async fn clear(
         self: &Arc<Self>,
         namespace: (NamespaceId, String),
@@ -193,14 +195,14 @@ impl State {
     }
 }
 
-/// A page of a list, and where the next begins.
+/// Builds the response for a page of keys, with the cursor of the next page.
 fn page(keys: &[Vec<u8>], next: Option<Place>) -> Reply {
     let keys: Vec<_> = keys.iter().map(|key| bytes_json("key", key)).collect();
     let next = next.map(|place| place.cursor().to_string());
     json_reply(&json!({ "keys": keys, "next": next }))
 }
 
-/// How long a request would wait for another caller's fill.
+/// Returns how long a fill lease request is willing to wait for another client's fill.
 fn wait_of(parts: &Parts) -> Option<Duration> {
     let is_lease = parts.method == Method::POST && long_uri::path(parts).ends_with(FILL_LEASE);
     let preferences = parts.headers.get_all("prefer");
@@ -208,8 +210,10 @@ fn wait_of(parts: &Parts) -> Option<Duration> {
     is_lease.then_some(wait).flatten().map(|secs| Duration::from_secs(secs).min(WAIT_MAX))
 }
 
-/// Deletes until nothing is left or nobody wants it. `clock` is not a fresh one: that might be ahead of the workers', and
-/// what still lives for them would be passed over as dead.
+/// Deletes matching keys until none remain or the operation is canceled.
+///
+/// `clock` must not be newly started: a new clock could be ahead of the workers' clocks, and
+/// entries that are still live for the workers would be skipped as expired.
 async fn clear_in_steps(
     shared: Arc<Shared>,
     operation: Arc<Operation>,
@@ -234,7 +238,8 @@ async fn clear_in_steps(
     operation.end(clock.now());
 }
 
-/// One step of clearing all slots; where the next begins, and how many entries went.
+/// Clears the next group of slots. Returns the position to resume at and the number of entries
+/// deleted.
 fn clear_slots(
     shared: &Shared,
     namespace: NamespaceId,
@@ -255,7 +260,8 @@ fn clear_slots(
     (Slot::new(end).map(|slot| Place { slot, fragment: 0 }), deleted)
 }
 
-/// One step of deleting the keys with a prefix; where the next begins, and how many entries went.
+/// Deletes the next group of keys with a prefix. Returns the position to resume at and the number
+/// of entries deleted.
 fn delete_some(
     shared: &Shared,
     (namespace, prefix): (NamespaceId, &[u8]),
@@ -283,7 +289,7 @@ fn delete_some(
     (next, deleted)
 }
 
-/// What a list or a deletion is asked for.
+/// Query parameters for listing or deleting keys.
 pub(crate) struct Asked {
     pub(crate) prefix: Vec<u8>,
     pub(crate) cursor: u64,

@@ -1,4 +1,5 @@
-//! `GET /v1/cluster/load`: what the requests on each node and slot cost. Every node measures its own and tells it when it is asked.
+//! `GET /v1/cluster/load`: request rates and cost per node and slot, and hot keys. Each node
+//! measures its own load and reports it on request.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +14,15 @@ use crate::http::json::bytes_json;
 use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 
-/// Of each node so many slots are told, unless it is said.
+/// Default number of slots reported per node.
 const SLOTS_TOLD: usize = 20;
-/// So many keys are told, unless it is said, and at most.
+/// Default and maximum number of hot keys reported.
 const KEYS_TOLD: usize = 20;
 const KEYS_TOLD_MAX: usize = 256;
 
-/// A line of what a node tells.
+/// One line of a node's load report.
 struct Told<'a> {
-    /// `-`: the sums.
+    /// The slot number, or `-` for the node's totals.
     slot: &'a str,
     entries: u64,
     bytes: u64,
@@ -53,7 +54,7 @@ impl<'a> Told<'a> {
     }
 }
 
-/// Processor time a second, in cores.
+/// Returns the CPU usage in cores (CPU seconds per second).
 fn cores(rates: &Amounts) -> f64 {
     rates[Measure::CpuNanos as usize] / 1e9
 }
@@ -72,7 +73,7 @@ fn rates_json(rates: &Amounts) -> Value {
 }
 
 impl State {
-    /// Answers what all nodes tell.
+    /// Returns the load of all nodes, by slot or by key.
     pub(crate) async fn load(&self, is_by_key: bool, parts: &Parts) -> Reply {
         if is_by_key {
             return self.hot_keys(parts).await;
@@ -85,19 +86,20 @@ impl State {
         let mut texts: Vec<String> =
             told.into_iter().filter_map(|text| String::from_utf8(text).ok()).collect();
         if texts.is_empty() {
-            // One of them does not answer. This node knows its own.
+            // Some node did not reply: fall back to this node's own load.
             let access = Access::each(&self.shared.shards);
             texts.push(load_text(&access, (&self.shared.node, self.now()), count));
         }
         json_reply(&self.load_json(&texts))
     }
 
-    /// Answers which keys are asked for most, of all nodes together.
+    /// Returns the hottest keys of the whole cluster.
     async fn hot_keys(&self, parts: &Parts) -> Reply {
         let Some(count) = count_of(parts, "limit", (KEYS_TOLD, KEYS_TOLD_MAX)) else {
             return self.problem(400, "bad-parameter", "hot keys know limit=0 to limit=256");
         };
-        // A key that is spread is asked for at each node, and may be one of the first of all only together.
+        // Reads of a hot key may be spread over several nodes, so it may rank high only in the sum.
+        // Fetch the full list from every node.
         let most = KEYS_TOLD_MAX.to_string().into_bytes();
         let told = self.ask_all(&[b"CLUSTER", b"HOT-KEYS", &most]).await;
         let keys = told.map_or_else(|| self.own_hot_keys(), |told| told_keys(&told));
@@ -110,7 +112,7 @@ impl State {
         json_reply(&json!({ "requests": by_requests, "bytes": by_bytes }))
     }
 
-    /// What this node knows by itself, when others do not answer.
+    /// Returns this node's hot keys. Used as a fallback when another node does not reply.
     fn own_hot_keys(&self) -> [Keys; 2] {
         let node = &self.shared.node;
         let namespaces = node.namespaces.all();
@@ -135,7 +137,8 @@ impl State {
         json
     }
 
-    /// One object of what each node tells in lines: its name, the sums, and a line for each slot.
+    /// Merges the nodes' text reports into one JSON object. A report has a line with the node's
+    /// name, a line of totals and one line per slot.
     fn load_json(&self, texts: &[String]) -> Value {
         let view = self.shared.board.view();
         let holders = view.iter().flat_map(|view| {
@@ -180,7 +183,8 @@ impl State {
     }
 }
 
-/// The count that a query names, or the first of these without a query; `None`: it says something else, or more than the second.
+/// Parses the query `name=COUNT`. Returns `default` for an empty query, and `None` for any other
+/// query or a count above `max`.
 fn count_of(parts: &Parts, name: &str, (default, max): (usize, usize)) -> Option<usize> {
     let query = long_uri::query(parts);
     if query.is_empty() {
@@ -190,12 +194,13 @@ fn count_of(parts: &Parts, name: &str, (default, max): (usize, usize)) -> Option
     (count <= max).then_some(count)
 }
 
-/// The namespace of a key, and the key.
+/// A namespace name and a key.
 type Name = (String, Vec<u8>);
-/// How often each is asked for a second, or how many bytes that takes, and by how much that may be too low.
+/// For each key, its rate in requests or bytes per second, and the maximum amount by which that
+/// rate is underestimated.
 type Keys = BTreeMap<Name, [f64; 2]>;
 
-/// The keys with most requests, and those with most bytes, in what the nodes have answered.
+/// Sums the nodes' replies into two sets of hot keys: by requests and by bytes.
 fn told_keys(told: &[Vec<u8>]) -> [Keys; 2] {
     let text = |word| std::str::from_utf8(word).unwrap_or_default();
     let mut keys = [Keys::new(), Keys::new()];
@@ -210,7 +215,7 @@ fn told_keys(told: &[Vec<u8>]) -> [Keys; 2] {
     keys
 }
 
-/// The processor time of the node that has most for its weight, over the mean; 1 is even.
+/// Returns the highest CPU usage per unit of weight, divided by the mean. 1 means balanced.
 fn imbalance(busy: &[(f64, f64)]) -> f64 {
     let (cpu, weight) =
         busy.iter().fold((0.0, 0.0), |(cpu, weight), node| (cpu + node.0, weight + node.1));

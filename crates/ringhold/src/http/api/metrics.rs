@@ -1,4 +1,4 @@
-//! `/metrics`: the counters and gauges of a node as text of the `OpenMetrics` standard, version 1.0.
+//! `/metrics`: the node's counters and gauges in the `OpenMetrics` 1.0 text format.
 
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
@@ -12,10 +12,10 @@ use ringhold_types::time::Now;
 
 use crate::shared::Shared;
 
-/// What the text is.
+/// Content type of the metrics response.
 pub(crate) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// What the metrics are made from.
+/// A snapshot of the values from which the metrics are computed.
 struct Figures<'s> {
     node: &'s NodeState,
     now: Now,
@@ -23,9 +23,9 @@ struct Figures<'s> {
     item_bytes: u64,
     removed: Removed,
     shards: usize,
-    /// `None`: the node is no member of a cluster yet.
+    /// `None` until the node has joined a cluster.
     cluster: Option<(NodeCounts, SlotCounts)>,
-    /// `None`: the node does not know who votes.
+    /// `None` if the node does not know the set of voters.
     missing_voters: Option<usize>,
     undeclared: usize,
     cut_links: usize,
@@ -33,7 +33,7 @@ struct Figures<'s> {
     violations: u64,
 }
 
-/// A family of metrics: its name without `ringhold_`, its type, what it is, and its samples with their labels.
+/// A metric family: its name without the `ringhold_` prefix, type, help text and labeled samples.
 struct Family {
     name: &'static str,
     kind: &'static str,
@@ -102,7 +102,7 @@ impl Figures<'_> {
     }
 }
 
-/// All metrics at this time.
+/// Renders all metrics.
 pub(crate) fn text(shared: &Shared, now: Now) -> String {
     let view = shared.board.view();
     let map = view.as_ref().map(|view| &*view.map);
@@ -137,7 +137,7 @@ pub(crate) fn text(shared: &Shared, now: Now) -> String {
             written = written.and_then(|()| {
                 write!(text, "ringhold_{name}{suffix}{labels} ")?;
                 if *name == "cpu_seconds" {
-                    // Its samples are microseconds.
+                    // These samples are in microseconds.
                     return writeln!(text, "{}.{:06}", value / 1_000_000, value % 1_000_000);
                 }
                 writeln!(text, "{value}")

@@ -1,7 +1,8 @@
-//! How far an operation is that moves slots: its phase, and the bytes.
+//! Progress of an operation that migrates slots: its phase, bytes copied and transfer rate.
 //!
-//! No node knows the length of every slot. Who follows the operation has copies of many and counts the others by their mean, as they
-//! were when it began, so `bytes_done` reaches `bytes_total` whatever clients write meanwhile.
+//! No node knows the size of every slot. The node that tracks the operation measures the slots that
+//! it holds and uses their mean size for the others. Sizes are fixed when the operation starts, so
+//! `bytes_done` reaches `bytes_total` regardless of concurrent writes.
 
 use std::collections::VecDeque;
 
@@ -13,27 +14,27 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::http::routes::State;
 
-/// The rate is that of so long, or of a little more.
+/// Window over which the transfer rate is averaged. The actual window may be slightly longer.
 const RATE_WINDOW: Duration = Duration::from_secs(5);
-/// Between two marks from which a rate is told.
+/// Minimum interval between two samples for the transfer rate.
 const MARK_PERIOD: Duration = Duration::from_millis(500);
 
-/// What is being done.
+/// The phase of a migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// The cluster decides on it.
+    /// The cluster is committing the change.
     #[default]
     Deciding,
-    /// Nodes are sent copies of slots.
+    /// Slot data is being copied to the new replicas.
     Copying,
-    /// All copies are there: primaries hand over, and who is to have none any more drops its own.
+    /// All replicas are in sync. Primaries hand over, and former owners drop their replicas.
     HandingOver,
-    /// What moved is where it belongs, and the node that was to give it up is let go.
+    /// All slots are in place, and the node that gave them up is being released.
     Ending,
 }
 
 impl Phase {
-    /// As interfaces name it.
+    /// Returns the name used in the API.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Deciding => "deciding",
@@ -44,18 +45,19 @@ impl Phase {
     }
 }
 
-/// What an operation has moved.
+/// The phase and byte counts of a migration.
 #[derive(Debug, Default)]
 pub(crate) struct Moved {
     pub(crate) phase: Phase,
-    /// Bytes that were copied, and those that are to be in all; `None`: not known yet, or never to this node.
+    /// Bytes copied and total bytes to copy. `None` if not yet known, or if this node cannot
+    /// estimate them.
     pub(crate) bytes: Option<(u64, u64)>,
-    /// When how many were copied, the oldest first.
+    /// Samples of (time, bytes copied), oldest first.
     marks: VecDeque<(Instant, u64)>,
 }
 
 impl Moved {
-    /// Looks at how far the slots have come.
+    /// Updates the phase and byte counts from `progress`.
     pub(crate) fn follow(&mut self, now: Instant, progress: &Progress, lens: &SlotLens) {
         let is_copied = progress.missing().next().is_none();
         self.phase = if is_copied { Phase::HandingOver } else { Phase::Copying };
@@ -64,7 +66,7 @@ impl Moved {
         }
     }
 
-    /// So many bytes are still to be copied.
+    /// Records that `left` bytes remain to be copied.
     fn note(&mut self, now: Instant, left: u64) {
         let total = self.bytes.map_or(left, |(_, total)| total);
         let done = total.saturating_sub(left);
@@ -77,19 +79,19 @@ impl Moved {
         }
     }
 
-    /// Everything is where it belongs.
+    /// Marks all bytes as copied.
     pub(crate) fn complete(&mut self) {
         self.bytes = self.bytes.map(|(_, total)| (total, total));
     }
 
-    /// Bytes a second of late; `None`: nobody knows.
+    /// Returns the recent transfer rate in bytes per second, or `None` if unknown.
     pub(crate) fn rate(&self, now: Instant) -> Option<u64> {
         let (done, _) = self.bytes?;
         let (at, before) = self.marks.front()?;
         Some(per_second(done.saturating_sub(*before), now.since(*at)))
     }
 
-    /// Bytes a second of an operation that has taken so long; `None`: nobody knows.
+    /// Returns the mean transfer rate over `elapsed` in bytes per second, or `None` if unknown.
     pub(crate) fn mean_rate(&self, elapsed: Duration) -> Option<u64> {
         self.bytes.map(|(done, _)| per_second(done, elapsed))
     }
@@ -100,12 +102,12 @@ fn per_second(bytes: u64, elapsed: Duration) -> u64 {
     u64::try_from(u128::from(bytes) * 1000 / millis).unwrap_or(u64::MAX)
 }
 
-/// The bytes of each slot, as far as a node can tell.
+/// This node's estimate of each slot's size in bytes.
 #[derive(Debug)]
 pub(crate) struct SlotLens {
-    /// `None`: the node has no copy of it.
+    /// Measured size by slot. `None` if this node has no replica of the slot.
     own: Vec<Option<u64>>,
-    /// Of those that it has; `None`: it has none.
+    /// Mean of the measured sizes. `None` if this node holds no slots.
     mean: Option<u64>,
 }
 
@@ -114,7 +116,8 @@ impl SlotLens {
         self.own.get(slot.index()).copied().flatten().or(self.mean).unwrap_or(0)
     }
 
-    /// What is still to be copied; `None`: this node has nothing to judge by.
+    /// Estimates the bytes left to copy. Returns `None` if this node holds no slots to estimate
+    /// from.
     pub(crate) fn left(&self, progress: &Progress) -> Option<u64> {
         let len =
             |(slot, count)| self.of(slot).saturating_mul(u64::try_from(count).unwrap_or(u64::MAX));
@@ -123,7 +126,7 @@ impl SlotLens {
 }
 
 impl State {
-    /// The bytes of each slot as they are now.
+    /// Measures the current size of each slot that this node holds.
     pub(crate) fn slot_lens(&self, map: &Map) -> SlotLens {
         let mut own = vec![None; usize::from(SLOTS)];
         let me = self.shared.board.view().map(|view| view.me);
@@ -152,7 +155,7 @@ mod tests {
         let start = Instant(1_000_000_000);
         let mut moved = Moved::default();
         assert_eq!(moved.rate(start), None);
-        // A thousand bytes a second for ten seconds, then ten times as many.
+        // 1,000 bytes per second for ten seconds, then 10,000.
         let mut left = 111_000;
         for tenth in 0..=200u32 {
             let now = start.after(Duration::from_millis(100) * tenth);

@@ -1,4 +1,4 @@
-//! `/v1/ns`: the namespaces, their settings and what they use.
+//! `/v1/ns`: namespaces, their settings and their usage.
 
 use std::sync::Arc;
 
@@ -22,10 +22,10 @@ use crate::http::server::body::Answer;
 use crate::http::server::upload::Upload;
 use crate::settings::ByteCount;
 
-/// The most bytes of the settings of a namespace.
+/// Maximum size of a namespace settings body, in bytes.
 const BODY_LEN_MAX: usize = 64 * 1024;
 
-/// The settings of a namespace, as they are sent.
+/// Namespace settings in a request body.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Sent {
@@ -35,7 +35,7 @@ struct Sent {
     ack: Option<Ack>,
 }
 
-/// An ack mode, as it is sent.
+/// The JSON form of an ack mode.
 #[derive(Clone, Copy, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Ack {
@@ -65,14 +65,14 @@ impl From<AckMode> for Ack {
 }
 
 impl State {
-    /// All namespaces.
+    /// Lists all namespaces.
     pub(crate) fn namespaces(&self) -> Reply {
         let rows = self.shared.node.namespaces.all();
         let rows: Vec<Value> = rows.iter().map(settings_json).collect();
         json_reply(&json!({ "namespaces": rows }))
     }
 
-    /// One namespace, with what it uses.
+    /// Returns a namespace's settings and usage.
     pub(crate) fn namespace(&self, name: &str) -> Reply {
         match self.shared.node.namespaces.get(name) {
             Some(namespace) => json_reply(&self.namespace_json(&namespace)),
@@ -98,7 +98,7 @@ impl State {
         self.problem(404, "no-such-namespace", detail)
     }
 
-    /// Makes a namespace, or replaces the settings of one.
+    /// Creates a namespace or replaces its settings.
     pub(crate) async fn put_namespace(&self, name: &str, parts: &Parts, body: Upload) -> Reply {
         let body = match self.json_body(parts, body, BODY_LEN_MAX).await {
             Ok(body) => body,
@@ -127,12 +127,12 @@ impl State {
         if !self.decide(&Command::PutNamespace { record: record.clone() }, has_it).await {
             return self.undecided();
         }
-        // Somebody may have deleted it already.
+        // A concurrent request may already have deleted the namespace.
         let Some(namespace) = namespaces.get(name) else { return self.no_such_namespace() };
         if !(is_new && terms == Terms::default())
             && let Err(error) = self.tell_shards(&namespace).await
         {
-            // It stays: on other nodes it may be in use already.
+            // Keep the namespace: it may already be in use on other nodes.
             return self.no_room(error);
         }
         let mut reply = json_reply(&self.namespace_json(&namespace));
@@ -142,7 +142,7 @@ impl State {
         reply
     }
 
-    /// A namespace as the map is to have it.
+    /// Builds the map record for a namespace.
     fn record_of(name: &str, terms: Terms) -> NamespaceRecord {
         NamespaceRecord {
             name: name.into(),
@@ -155,8 +155,10 @@ impl State {
         }
     }
 
-    /// Tells every shard the settings, until the namespace is within its quota, or has other settings meanwhile: then
-    /// who has changed them tells the shards, and the older ones must not be told after them.
+    /// Applies the settings to every shard, repeating until the namespace is within its quota.
+    ///
+    /// Stops if the settings change meanwhile. The task that changed them applies the new settings,
+    /// and the old ones must not overwrite those.
     async fn tell_shards(&self, namespace: &Namespace) -> Result<(), UpdateError> {
         let is_same =
             || self.shared.node.namespaces.get(&namespace.name).as_ref() == Some(namespace);
@@ -166,7 +168,7 @@ impl State {
         Ok(())
     }
 
-    /// Deletes a namespace with all its keys.
+    /// Deletes a namespace and all its keys.
     pub(crate) async fn delete_namespace(&self, name: &str) -> Reply {
         let id = match self.shared.node.namespaces.check_old(name) {
             Ok(id) => id,
@@ -182,7 +184,7 @@ impl State {
         reply
     }
 
-    /// Tells the shards what newer maps say of namespaces, for ever.
+    /// Applies the namespace changes of each new map to the shards. Never returns.
     pub(crate) async fn follow_namespaces(self: Arc<Self>) {
         let mut told = Namespaces::default().all();
         loop {
@@ -192,7 +194,7 @@ impl State {
             told.iter().filter(is_gone).for_each(|row| drop_from(&self.shared.shards, row.id));
             for changed in all.iter().filter(|row| !told.contains(row)) {
                 if self.tell_shards(changed).await.is_err() {
-                    // Its entries find no room either, and say so.
+                    // Ignored: writes to the namespace will also run out of memory and report that.
                 }
             }
             told = all;
@@ -200,7 +202,7 @@ impl State {
         }
     }
 
-    /// The number and name of a namespace whose keys are meant.
+    /// Resolves the namespace in a key path to its id and decoded name. `None` selects `default`.
     pub(crate) fn named(&self, name: Option<&str>) -> Option<(NamespaceId, String)> {
         let name = name_of(name.unwrap_or("default"));
         self.shared.node.namespaces.id_of(&name).map(|id| (id, name.into_owned()))

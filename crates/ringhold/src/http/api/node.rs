@@ -1,4 +1,4 @@
-//! `GET /v1/node`: what this node is and how it is.
+//! `GET /v1/node`: this node's identity, configuration and health.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -40,7 +40,7 @@ impl State {
         })
     }
 
-    /// What the node is doing, as the cluster's list of nodes names it.
+    /// Returns the node's state, using the same names as the cluster's node list.
     fn state(&self, view: Option<&View>) -> &'static str {
         let record = view.and_then(|view| view.map.node(view.me.node));
         match record {
@@ -50,7 +50,7 @@ impl State {
         }
     }
 
-    /// Where the node is reached, by protocol.
+    /// Returns the node's addresses by protocol.
     fn listeners(&self, view: &View) -> Value {
         let Some(record) = view.map.node(view.me.node) else { return Value::Null };
         let mut node = node_json(&view.map, view.me.node, record);
@@ -63,7 +63,8 @@ impl State {
         names.into_iter().map(|name| (name.to_owned(), node[name].take())).collect()
     }
 
-    /// What an operator may have to look after; all of it is 0 or null in a cluster that is well.
+    /// Returns the indicators that may need an operator's attention. All are 0 or null in a healthy
+    /// cluster.
     fn health(&self, view: &View) -> Value {
         let board = &self.shared.board;
         json!({
@@ -75,7 +76,7 @@ impl State {
     }
 }
 
-/// The node's part in keeping the map.
+/// Returns the node's role in the metadata group.
 fn role(view: &View, keepers: &Keepers) -> &'static str {
     let votes = |voters: Vec<NodeId>| voters.contains(&view.me.node);
     match keepers.leader {

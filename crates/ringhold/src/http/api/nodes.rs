@@ -1,7 +1,9 @@
-//! What an operator does with a cluster over HTTP: nodes come in, get another weight or zone, are drained, go; settings change.
+//! Cluster administration over HTTP: adding, reweighting, rezoning, draining and removing nodes,
+//! and changing cluster settings.
 //!
-//! Each request becomes commands for the metadata leader. They may be lost on the way, so each is sent again until the map
-//! says that it was done; what moves after that is followed as an operation. One that is cancelled is taken back in the same way.
+//! Each request is translated into commands for the metadata leader. Commands can be lost, so each
+//! is resent until the map reflects it. The resulting migration is tracked as an operation.
+//! Canceling an operation sends the inverse commands in the same way.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -30,33 +32,35 @@ use crate::http::server::long_uri;
 use crate::http::server::upload::Upload;
 use crate::settings::MEMORY_MIN;
 
-/// The most bytes of a request's body.
+/// Maximum size of a request body, in bytes.
 const BODY_LEN_MAX: usize = 64 * 1024;
-/// Between two looks at a map that does not change.
+/// Polling interval while the map does not change.
 const LOOK_PERIOD: Duration = Duration::from_millis(50);
-/// While copies are made, what is left is counted so often: it takes a look at every slot, and there is a new map all the time.
+/// Interval at which progress is recounted while replicas sync. Counting visits every slot, and the
+/// map changes too often to do it on every change.
 const COUNT_PERIOD: Duration = Duration::from_millis(500);
-/// A command that the map does not show is sent again after so many looks.
+/// Number of polls after which a command that the map does not reflect is resent.
 const LOOKS_PER_COMMAND: usize = 4;
-/// What a leader has accepted is in the map after so many looks, or it is missed as a leader: that takes a second.
+/// Number of polls within which a command accepted by the leader either appears in the map or the
+/// leader is detected as lost, which takes one second.
 const LOOKS_UNTIL_COMMITTED: usize = 30;
-/// A node that nobody needs any more has so long to end in order.
+/// Time that a removed node is given to shut down gracefully.
 const FAREWELL_MAX: Duration = Duration::from_secs(5);
-/// How long a request waits for its end before it is answered with an operation.
+/// How long a request waits for its operation to finish before it responds with 202.
 const PATIENCE: Duration = Duration::from_millis(200);
 
-/// How the following of slots has ended.
+/// The outcome of waiting for a migration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Followed {
-    /// They are where they belong.
+    /// All slots are on their target nodes.
     AtRest,
-    /// Somebody has cancelled the operation.
+    /// The operation was canceled.
     Cancelled,
-    /// Somebody wants something else by now, or this node is no member any more.
+    /// A later change superseded this one, or this node is no longer a member.
     Replaced,
 }
 
-/// A standby node that is to take its share.
+/// Request body that activates a standby node.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NewNode {
@@ -65,7 +69,7 @@ struct NewNode {
     zone: Option<String>,
 }
 
-/// What is to become of a node.
+/// Request body that changes a node's weight, zone or drain state.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct NodeChange {
@@ -74,7 +78,7 @@ struct NodeChange {
     drain: Option<bool>,
 }
 
-/// Settings of the cluster; what is missing stays.
+/// A partial update of the cluster settings. Omitted fields keep their values.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClusterChange {
@@ -87,11 +91,11 @@ struct ClusterChange {
     ack: Option<Ack>,
 }
 
-/// A zone is longer than [`ZONE_LEN_MAX`].
+/// Error for a zone name longer than [`ZONE_LEN_MAX`].
 struct ZoneTooLong;
 
 impl State {
-    /// Answers what changes the cluster.
+    /// Dispatches a request that changes the cluster.
     pub(crate) async fn operate(
         self: &Arc<Self>,
         resource: Resource<'_>,
@@ -107,7 +111,7 @@ impl State {
         }
     }
 
-    /// Takes in a standby node.
+    /// Activates a standby node.
     async fn add_node(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
         let example = r#"{\"peer\":\"10.0.0.7:7381\",\"weight\":1,\"zone\":\"a\"}"#;
         let new: NewNode = match self.sent(parts, body, example).await {
@@ -130,14 +134,14 @@ impl State {
             Some(None) => return self.bad_weight(),
         };
         let Ok(zone) = zone_command(node, new.zone) else { return self.bad_zone() };
-        // Its zone first: slots are placed once.
+        // Set the zone first, so that slots are placed only once.
         let added = Command::SetNode { node, state: NodeState::Active, weight };
         let first = zone.into_iter().chain([added]).collect();
         let name = Some(record.name.to_string());
         self.change(Change { kind: "add", node: name, first, last: None, lost: 0 }).await
     }
 
-    /// Changes the weight or the zone of a node, has its data leave it, or come back.
+    /// Changes a node's weight or zone, drains the node, or reactivates it.
     async fn change_node(self: &Arc<Self>, id: &str, parts: &Parts, body: Upload) -> Reply {
         let example = r#"{\"weight\":2}, {\"zone\":\"a\"} or {\"drain\":true}"#;
         let change: NodeChange = match self.sent(parts, body, example).await {
@@ -170,7 +174,8 @@ impl State {
         self.change(Change { kind, node: name, first, last, lost: 0 }).await
     }
 
-    /// Lets a node go: after its data has left it, or at once when it will not return. Who asks again is told the same.
+    /// Removes a node: after draining it, or immediately with `mode=dead`. Repeating the request
+    /// gives the same result.
     async fn remove_node(self: &Arc<Self>, id: &str, parts: &Parts) -> Reply {
         let Some((is_dead, is_forced)) = removal(long_uri::query(parts)) else {
             let detail = "a removal knows mode=drain, mode=dead and force=true";
@@ -183,7 +188,7 @@ impl State {
         let leaving = Command::SetNode { node, state: NodeState::Leaving, weight };
         let gone = Command::DeclareDead { member, term: None };
         if is_dead || is_removed(record) {
-            // With what is dead already its slots are lost already.
+            // If the node is already dead, removing it loses no further slots.
             let lost = if record.is_alive { lost_with(&view.map, member) } else { 0 };
             if lost > 0 && !is_forced {
                 let detail = format!(
@@ -192,7 +197,8 @@ impl State {
                 );
                 return self.problem(409, "last-copy", &detail);
             }
-            // A node that is merely dead is waited for: it keeps its vote, and slots miss its copies.
+            // Mark the node as leaving too. The cluster waits for a node that is only dead: the
+            // node keeps its vote, and its slots stay short of a replica.
             let first = vec![gone, leaving];
             return self
                 .change(Change { kind: "remove", node: name, first, last: None, lost })
@@ -212,7 +218,7 @@ impl State {
         self.change(Change { kind: "remove", node: name, first, last, lost: 0 }).await
     }
 
-    /// Changes settings of the whole cluster.
+    /// Changes cluster-wide settings.
     async fn change_cluster(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
         let example = r#"{\"replicas\":3}; it also knows min_insync, voters, transfer_rate, memory, auto_reset and ack"#;
         let change: ClusterChange = match self.sent(parts, body, example).await {
@@ -241,7 +247,7 @@ impl State {
         self.change(Change { kind: "settings", node: None, first, last: None, lost: 0 }).await
     }
 
-    /// Begins a change, and answers with its operation: 200 when it is over at once, else 202.
+    /// Starts a change and responds with its operation: 200 if it finishes promptly, otherwise 202.
     pub(crate) async fn change(self: &Arc<Self>, change: Change) -> Reply {
         let Some(view) = self.shared.board.view() else { return self.no_member() };
         let back = change.way_back(&view.map);
@@ -279,7 +285,7 @@ impl State {
         operation.end(self.now());
     }
 
-    /// Does what is left of a change once its slots have moved.
+    /// Runs the final step of a change after its slots have moved.
     async fn finish(&self, change: &Change, operation: &Operation) {
         self.await_farewell(change.last.as_ref()).await;
         if self.ask_for(change.last.as_slice(), operation).await {
@@ -287,7 +293,8 @@ impl State {
         }
     }
 
-    /// Sends commands, each until the map shows it; false: nobody wants that any more.
+    /// Commits the commands in order, resending each until the map reflects it. Returns false if a
+    /// command was abandoned.
     async fn ask_for(&self, commands: &[Command], operation: &Operation) -> bool {
         for command in commands {
             if !self.ask_for_one(command, operation).await {
@@ -304,8 +311,9 @@ impl State {
             if !view.map.is_changed_by(0, command) {
                 return true;
             }
-            // A command may be on its way, and can be taken back only once it has arrived. This one the leader never accepts of a node
-            // that it hears: it is given up when a leader has had time to commit it.
+            // A command may be in flight and can be undone only after it commits, so cancellation
+            // normally waits for the commit. But the leader never accepts `DeclareDead` for a node
+            // that still responds. Abandon that command once a leader has had time to commit it.
             if operation.is_cancelled() && matches!(command, Command::DeclareDead { .. }) {
                 looks_in_vain =
                     if self.shared.board.keepers().is_led { looks_in_vain + 1 } else { 0 };
@@ -320,7 +328,7 @@ impl State {
         false
     }
 
-    /// Follows the slots until they are where they belong, or nobody wants that any more.
+    /// Tracks the migration until it completes, is canceled or is superseded.
     async fn await_rest(
         &self,
         change: &Change,
@@ -338,7 +346,7 @@ impl State {
             let is_to_come = |commands: &[Command]| {
                 commands.iter().any(|command| view.map.is_changed_by(0, command))
             };
-            // A node that leaves may be gone already.
+            // A leaving node may already be gone.
             let is_gone = change.last.is_some() && !is_to_come(change.last.as_slice());
             if !is_gone && is_to_come(&change.first) {
                 return Followed::Replaced;
@@ -366,7 +374,7 @@ impl State {
         }
     }
 
-    /// Gives a node that is to go the time to part with its clients: it says itself that it is gone.
+    /// Gives a leaving node time to close its client connections and announce its own departure.
     async fn await_farewell(&self, last: Option<&Command>) {
         if let Some(Command::DeclareDead { member, .. }) = last {
             let farewell = self.shared.board.await_map(|map| !map.is_alive(*member));
@@ -374,13 +382,13 @@ impl State {
         }
     }
 
-    /// Waits for a newer map, but not long.
+    /// Waits for a newer map, for at most [`LOOK_PERIOD`].
     async fn look_again(&self, map: &Map) {
         let newer = self.shared.board.await_newer(map.idx.0);
         drop(tokio::time::timeout(LOOK_PERIOD, newer).await);
     }
 
-    /// The body of a request.
+    /// Reads and deserializes a JSON request body. The error response shows `example`.
     pub(crate) async fn sent<T: DeserializeOwned>(
         &self,
         parts: &Parts,
@@ -413,7 +421,7 @@ impl State {
     }
 }
 
-/// What gives the node its zone, if one was said.
+/// Returns the command that sets the node's zone, if a zone was specified.
 fn zone_command(node: NodeId, zone: Option<String>) -> Result<Option<Command>, ZoneTooLong> {
     match zone {
         Some(zone) if zone.len() > ZONE_LEN_MAX => Err(ZoneTooLong),
@@ -421,7 +429,7 @@ fn zone_command(node: NodeId, zone: Option<String>) -> Result<Option<Command>, Z
     }
 }
 
-/// The node that a path names, by its number or its name.
+/// Finds a node by the id or name given in a path.
 pub(crate) fn find<'m>(map: &'m Map, id: &str) -> Option<(NodeId, &'m NodeRecord)> {
     let number: Option<u32> = id.parse().ok();
     let name = name_of(id);
@@ -429,12 +437,12 @@ pub(crate) fn find<'m>(map: &'m Map, id: &str) -> Option<(NodeId, &'m NodeRecord
     nodes.find(|(node, record)| Some(node.0) == number || *record.name.as_str() == *name)
 }
 
-/// Whether an operator has let the node go, and it is gone.
+/// Returns whether an operator removed the node and it has stopped.
 fn is_removed(record: &NodeRecord) -> bool {
     !record.is_alive && record.state == NodeState::Leaving
 }
 
-/// The slots of which `member` has the only copy on a living node.
+/// Counts the slots whose only live in-sync replica is on `member`.
 fn lost_with(map: &Map, member: Member) -> usize {
     let is_only = |isr: &[Member]| {
         isr.contains(&member) && !isr.iter().any(|other| *other != member && map.is_alive(*other))
@@ -443,7 +451,7 @@ fn lost_with(map: &Map, member: Member) -> usize {
     only.map(|(_, count)| usize::from(count)).sum()
 }
 
-/// What a removal is told: whether the node is dead, and whether data may be lost.
+/// Parses the query of a removal into (the node is dead, data loss is accepted).
 fn removal(query: &str) -> Option<(bool, bool)> {
     let (mut is_dead, mut is_forced) = (false, false);
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {

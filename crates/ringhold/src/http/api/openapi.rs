@@ -1,10 +1,10 @@
-//! `/openapi.json`: the HTTP API in `OpenAPI` 3.1, made from the table of routes.
+//! `/openapi.json`: an `OpenAPI` 3.1 description of the HTTP API, generated from the route table.
 
 use ringhold_types::limits::ZONE_LEN_MAX;
 use ringhold_wire::http::routes::{self, Body, Kind, Parameter, Place, Route};
 use serde_json::{Map, Value, json};
 
-/// The description as text.
+/// Renders the `OpenAPI` document.
 pub(crate) fn text() -> String {
     let mut paths = Map::new();
     for route in routes::all() {
@@ -116,7 +116,7 @@ fn list_of(name: &str, schema: &str) -> Value {
     })
 }
 
-/// The settings of the balancer, in answers and requests.
+/// Schema of the balancer settings, shared by requests and responses.
 fn balancer_settings() -> Value {
     let (count, rate) =
         (json!({ "type": "integer", "minimum": 0 }), json!({ "type": "number", "minimum": 0 }));
@@ -131,7 +131,7 @@ fn balancer_settings() -> Value {
     })
 }
 
-/// What requests bring.
+/// Schemas of request bodies.
 fn requests() -> Map<String, Value> {
     let text = json!({ "type": "string" });
     let base64 = json!({ "type": "string", "contentEncoding": "base64" });
@@ -188,7 +188,7 @@ fn requests() -> Map<String, Value> {
     schemas.as_object().cloned().unwrap_or_default()
 }
 
-/// What answers bring.
+/// Schemas of general responses: problems, keys, namespaces, batches and the node.
 fn answers() -> Map<String, Value> {
     let text = json!({ "type": "string" });
     let base64 = json!({ "type": "string", "contentEncoding": "base64" });
@@ -250,7 +250,7 @@ fn answers() -> Map<String, Value> {
     schemas.as_object().cloned().unwrap_or_default()
 }
 
-/// What answers about operations bring.
+/// Schemas of responses about operations.
 fn operations() -> Map<String, Value> {
     let text = json!({ "type": "string" });
     let base64 = json!({ "type": "string", "contentEncoding": "base64" });
@@ -281,7 +281,7 @@ fn operations() -> Map<String, Value> {
     schemas.as_object().cloned().unwrap_or_default()
 }
 
-/// What answers about the cluster bring.
+/// Schemas of responses about the cluster.
 fn cluster() -> Map<String, Value> {
     let text = json!({ "type": "string" });
     let count = json!({ "type": "integer", "minimum": 0 });
@@ -349,7 +349,7 @@ fn cluster() -> Map<String, Value> {
     schemas.as_object().cloned().unwrap_or_default()
 }
 
-/// What answers about load bring.
+/// Schemas of responses about load.
 fn load() -> Map<String, Value> {
     let text = json!({ "type": "string" });
     let count = json!({ "type": "integer", "minimum": 0 });
@@ -395,7 +395,7 @@ fn load() -> Map<String, Value> {
     schemas.as_object().cloned().unwrap_or_default()
 }
 
-/// What answers about the balancer bring.
+/// Schemas of responses about the balancer.
 fn balancer() -> Map<String, Value> {
     let text = json!({ "type": "string" });
     let count = json!({ "type": "integer", "minimum": 0 });

@@ -1,4 +1,4 @@
-//! Operations that take longer than a request should: each has a number under which its progress is read.
+//! Long-running operations. Each has an id under which clients read its progress or cancel it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -12,53 +12,52 @@ use serde_json::{Value, json};
 use super::move_progress::Moved;
 use crate::http::json::bytes_json;
 
-/// How many operations are remembered.
+/// Number of operations kept in the history.
 const KEPT: usize = 100;
-/// How many may go on at a time.
+/// Maximum number of operations running at once.
 const RUNNING_MAX: usize = 16;
 
 const RUNNING: u8 = 0;
 const DONE: u8 = 1;
 const CANCELLED: u8 = 2;
 
-/// Whether an operation is cancelled, or can be.
+/// The cancellation state of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cancel {
-    /// It can be.
+    /// The operation can be canceled.
     Possible,
-    /// Somebody wants that.
+    /// Cancellation was requested.
     Wanted,
-    /// It cannot be taken back, for this reason.
+    /// The operation cannot be undone, for the given reason.
     Refused(&'static str),
 }
 
-/// What an operation is about.
+/// The kind of an operation and its parameters.
 #[derive(Clone, Debug)]
 pub(crate) enum Subject {
-    /// The keys of a namespace, or those with a prefix, are deleted.
+    /// Deletes the keys of a namespace, or those with a prefix.
     Keys {
-        /// The name of the namespace.
         namespace: String,
-        /// The prefix; empty: all.
+        /// Empty to delete all keys.
         prefix: Vec<u8>,
     },
-    /// Slots move to other nodes.
+    /// Migrates slots to other nodes.
     Slots {
-        /// Why.
+        /// The kind of change that caused the migration, such as `add` or `drain`.
         kind: &'static str,
-        /// The node that was named, if one was.
+        /// The node named in the request, if any.
         node: Option<String>,
-        /// The slots whose only copy is lost by it.
+        /// Number of slots that lose their only replica.
         lost: usize,
-        /// What its operator is to know, a sentence each.
+        /// Warnings for the operator, one sentence each.
         warnings: Vec<String>,
     },
 }
 
-/// Something that takes a while, slot by slot.
+/// A long-running task whose progress is counted in slots.
 #[derive(Debug)]
 pub(crate) struct Operation {
-    /// Of the node that began it.
+    /// Sequence number on the node that started the operation.
     number: u64,
     node: Arc<str>,
     subject: Subject,
@@ -74,22 +73,23 @@ pub(crate) struct Operation {
 }
 
 impl Operation {
-    /// Its name in the whole cluster: see [`node_of`].
+    /// Returns the cluster-wide id. See [`node_of`].
     fn id(&self) -> String {
         format!("{}-{}", self.node, self.number)
     }
 
-    /// Where it is read.
+    /// Returns the operation's URL path.
     pub(crate) fn location(&self) -> String {
         format!("/v1/cluster/operations/{}", self.id())
     }
 
-    /// Whether somebody wants it to end.
+    /// Returns whether cancellation was requested.
     pub(crate) fn is_cancelled(&self) -> bool {
         *self.cancel.lock() == Cancel::Wanted
     }
 
-    /// Has it end at its next step, unless it cannot be taken back; false when it has ended already.
+    /// Requests that the operation stop at its next step, unless it is irreversible. Returns false
+    /// if it has already ended.
     pub(crate) fn cancel(&self) -> bool {
         let mut cancel = self.cancel.lock();
         if *cancel == Cancel::Possible {
@@ -98,24 +98,24 @@ impl Operation {
         self.is_running()
     }
 
-    /// Has it go on to its end whoever cancels it, or just has.
+    /// Makes the operation run to completion, overriding any earlier or later cancellation.
     pub(crate) fn make_final(&self, why: &'static str) {
         *self.cancel.lock() = Cancel::Refused(why);
     }
 
-    /// Why it cannot be cancelled; `None`: it can.
+    /// Returns the reason why the operation cannot be canceled, or `None` if it can.
     fn why_final(&self) -> Option<&'static str> {
         if let Cancel::Refused(why) = *self.cancel.lock() { Some(why) } else { None }
     }
 
-    /// Every slot is done.
+    /// Marks all slots as done.
     pub(crate) fn complete(&self) {
         self.slots_done.store(self.slots_total.load(Relaxed), Relaxed);
         self.moved.lock().complete();
         self.is_complete.store(true, Relaxed);
     }
 
-    /// Notes its end.
+    /// Records the end of the operation: done if it was completed, otherwise canceled.
     pub(crate) fn end(&self, now: Now) {
         let is_over = self.is_complete.load(Relaxed);
         self.ended_ms.store(now.unix().as_millis(), Relaxed);
@@ -126,7 +126,7 @@ impl Operation {
         self.state.load(Relaxed) == RUNNING
     }
 
-    /// Its progress.
+    /// Returns the state and progress as JSON.
     pub(crate) fn json(&self, now: Now) -> Value {
         let started_ms = self.started.unix().as_millis();
         let (state, until_ms) = match self.state.load(Relaxed) {
@@ -177,12 +177,12 @@ impl Operation {
     }
 }
 
-/// The name of the node that began the operation of this id.
+/// Extracts the name of the originating node from an operation id.
 pub(crate) fn node_of(id: &str) -> Option<&str> {
     id.rsplit_once('-').map(|(node, _)| node)
 }
 
-/// The operations of a node.
+/// The running and recent operations of one node.
 #[derive(Debug)]
 pub(crate) struct Operations {
     node: Arc<str>,
@@ -191,12 +191,12 @@ pub(crate) struct Operations {
 }
 
 impl Operations {
-    /// Those of the node of this name: none yet.
+    /// Creates an empty history for the node with the given name.
     pub(crate) fn new(node: &str) -> Self {
         Self { node: node.into(), rows: Mutex::default(), last: AtomicU64::new(0) }
     }
 
-    /// Begins an operation; `None` when too many go on.
+    /// Registers a new operation. Returns `None` if too many are running.
     pub(crate) fn begin(&self, subject: Subject, now: Now) -> Option<Arc<Operation>> {
         let mut rows = self.rows.lock();
         if rows.iter().filter(|row| row.is_running()).count() >= RUNNING_MAX {
@@ -225,12 +225,12 @@ impl Operations {
         Some(operation)
     }
 
-    /// All that are remembered, the newest last.
+    /// Returns all operations in the history, oldest first.
     pub(crate) fn json(&self, now: Now) -> Vec<Value> {
         self.rows.lock().iter().map(|row| row.json(now)).collect()
     }
 
-    /// The operation of this id.
+    /// Finds an operation by id.
     pub(crate) fn get(&self, id: &str) -> Option<Arc<Operation>> {
         self.rows.lock().iter().find(|row| row.id() == id).cloned()
     }

@@ -1,13 +1,14 @@
-//! The page at `/`: what runs here, and where to go on.
+//! The landing page at `/`: identifies the node and links to the main endpoints.
 
 use ringhold_node::state::NodeState;
 
-/// Escapes what could be read as markup.
+/// Escapes HTML special characters.
 fn escaped(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 
-/// The page; it loads nothing from elsewhere. `host`: how its reader calls this node.
+/// Renders the landing page, which loads no external resources. `host` is the address that the
+/// client used to reach this node.
 pub(crate) fn front(node: &NodeState, host: &str) -> String {
     let (name, host) = (escaped(&node.name), escaped(host));
     let version = env!("CARGO_PKG_VERSION");

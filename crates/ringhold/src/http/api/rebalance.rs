@@ -1,4 +1,4 @@
-//! `POST /v1/cluster/rebalance`: what placement would move, and that it is moved.
+//! `POST /v1/cluster/rebalance`: previews or tracks the migration of slots to their target nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::http::routes::{Reply, State, json_reply};
 use crate::http::server::long_uri;
 
 impl State {
-    /// Answers the plan, or follows it to its end.
+    /// Returns the plan for a dry run. Otherwise starts an operation that tracks the migration.
     pub(crate) async fn rebalance(self: &Arc<Self>, parts: &Parts) -> Reply {
         let is_dry = match long_uri::query(parts) {
             "" | "dry_run=false" => false,
@@ -27,13 +27,14 @@ impl State {
         if is_dry {
             return json_reply(&plan_json(&view.map, &self.slot_lens(&view.map)));
         }
-        // The leader works on the plan by itself.
+        // No command is needed: the leader carries out the plan on its own.
         let change = Change { kind: "rebalance", node: None, first: vec![], last: None, lost: 0 };
         self.change(change).await
     }
 }
 
-/// What moves from whom to whom. Of a slot that this node has no copy of, the mean of the others counts for its bytes.
+/// Lists the planned moves by source and target node. The size of a slot that this node does not
+/// hold is estimated as the mean of those that it holds.
 fn plan_json(map: &Map, lens: &SlotLens) -> Value {
     let goal = Goal::of(map);
     let mut moves: BTreeMap<(Option<Member>, Member), (u64, u64)> = BTreeMap::new();
@@ -69,7 +70,7 @@ fn plan_json(map: &Map, lens: &SlotLens) -> Value {
     })
 }
 
-/// The copies of the node that has most for its weight, over the mean; 1 is even.
+/// Returns the highest replica count per unit of weight, divided by the mean. 1 means balanced.
 fn imbalance(map: &Map, owners: impl Fn(Slot) -> Vec<Member>) -> f64 {
     let mut copies: BTreeMap<Member, f64> = BTreeMap::new();
     for owner in Slot::all().flat_map(owners) {

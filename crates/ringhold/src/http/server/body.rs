@@ -1,4 +1,4 @@
-//! The body of an answer: bytes, large values page by page, or what comes piece by piece.
+//! Response bodies: buffered bytes, large values sent page by page, and streams.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -13,20 +13,20 @@ use tokio::sync::mpsc::Receiver;
 
 use super::idle_timeout::Sending;
 
-/// A body that is known from the start, or one that goes on for as long as somebody has more to say.
+/// A response body that is either complete from the start or streamed from a channel.
 #[derive(Debug, Default)]
 pub(crate) struct Answer {
     parts: VecDeque<Part>,
-    /// What follows the parts.
+    /// Streamed chunks, sent after `parts`.
     pieces: Option<Receiver<Bytes>>,
-    /// Notes when all of it was taken.
+    /// Guard that records when the whole response has been consumed.
     sending: Option<Sending>,
 }
 
 #[derive(Debug)]
 enum Part {
     Bytes(Bytes),
-    /// Bytes of a value, from here to there.
+    /// The byte range `at..end` of a large value.
     Large {
         value: Arc<Large>,
         at: usize,
@@ -35,17 +35,17 @@ enum Part {
 }
 
 impl Answer {
-    /// A body of pieces as they come, until their sender is gone.
+    /// Creates a body that streams chunks until their sender is dropped.
     pub(crate) fn streamed(pieces: Receiver<Bytes>) -> Self {
         Self { pieces: Some(pieces), ..Self::default() }
     }
 
-    /// Has the request count as being answered until this body and all its frames are gone.
+    /// Keeps the request counted as in flight until this body and all its frames are dropped.
     pub(crate) fn hold(&mut self, sending: Sending) {
         self.sending = Some(sending);
     }
 
-    /// Adds bytes.
+    /// Appends bytes.
     pub(crate) fn push(&mut self, bytes: impl Into<Bytes>) {
         let bytes = bytes.into();
         if !bytes.is_empty() {
@@ -53,7 +53,7 @@ impl Answer {
         }
     }
 
-    /// Adds part of a large value; its pages stay charged to the store until they are sent.
+    /// Appends a range of a large value. Its pages stay charged to the store until they are sent.
     pub(crate) fn push_large(&mut self, value: Arc<Large>, start: usize, len: usize) {
         if len > 0 {
             self.parts.push_back(Part::Large { value, at: start, end: start + len });

@@ -1,8 +1,9 @@
-//! The memory that all bodies of requests have together while they are gathered.
+//! The memory budget shared by all request bodies that are being read.
 //!
-//! A body takes its share as its bytes come, so that nobody holds any by announcing much and sending nothing. A part of the
-//! memory is for the beginnings of bodies alone: short ones pass while long ones wait. Of those who find no more one goes on
-//! to its end, whatever others hold: half of two long bodies would stand in each other's way for good.
+//! A body reserves memory as its bytes arrive, so a client cannot hold memory by announcing a large
+//! body and sending nothing. Part of the budget is set aside for the first bytes of each body,
+//! which lets short bodies through while long ones wait. When the budget is exhausted, one body is
+//! exempted and may finish. Otherwise two half-received long bodies could block each other forever.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -13,30 +14,30 @@ use tokio::sync::{AcquireError, Semaphore, SemaphorePermit};
 
 use super::read_body::GatherError;
 
-/// The unit of a share, in bytes.
+/// Granularity of a reservation, in bytes.
 const UNIT: usize = 1024;
-/// The beginning of a body, in bytes.
+/// Length of the body prefix that is charged to the separate prefix pool, in bytes.
 const BEGINNING_LEN: usize = 64 * UNIT;
 
-/// What there is for all.
+/// The budget shared by all bodies.
 #[derive(Debug)]
 pub(crate) struct Shares {
-    /// For beginnings.
+    /// Pool for body prefixes.
     beginnings: Semaphore,
-    /// For what follows on them.
+    /// Pool for the bytes after the prefix.
     rest: Semaphore,
-    /// For the one that goes on without more.
+    /// A single permit that lets one body exceed the budget.
     exemption: Semaphore,
 }
 
-/// Units of a body, of those that there are.
+/// The units that one body holds from one pool.
 #[derive(Debug)]
 struct Part<'s> {
     of: &'s Semaphore,
     taken: usize,
 }
 
-/// What one body has.
+/// The memory reserved by one body.
 #[derive(Debug)]
 pub(crate) struct Share<'s> {
     beginning: Part<'s>,
@@ -45,14 +46,14 @@ pub(crate) struct Share<'s> {
     exemption: Option<SemaphorePermit<'s>>,
 }
 
-/// What a body was given that had too little.
+/// The result of waiting for more memory.
 enum Given<'s> {
     Units(SemaphorePermit<'s>),
     Exemption(SemaphorePermit<'s>),
 }
 
 impl Shares {
-    /// `len` bytes, a quarter of them for beginnings.
+    /// Creates a budget of `len` bytes, a quarter of it for body prefixes.
     pub(crate) fn new(len: usize) -> Self {
         let units = len / UNIT;
         Self {
@@ -62,7 +63,7 @@ impl Shares {
         }
     }
 
-    /// The share of a body of which nothing has come.
+    /// Returns an empty reservation for a new body.
     pub(crate) fn share(&self) -> Share<'_> {
         Share {
             beginning: Part { of: &self.beginnings, taken: 0 },
@@ -74,11 +75,11 @@ impl Shares {
 }
 
 impl Share<'_> {
-    /// Makes it the share of a body of which `len` bytes have come; waits for that if need be.
+    /// Grows the reservation to cover `len` received bytes, waiting for memory if necessary.
     ///
     /// # Errors
     ///
-    /// [`GatherError::Crowded`]: others have held too much for as long as `patience`.
+    /// [`GatherError::Crowded`] if no memory became available within `patience`.
     pub(crate) async fn grow(&mut self, len: usize, patience: Duration) -> Result<(), GatherError> {
         let beginning = len.min(BEGINNING_LEN);
         for (part, len) in [(&mut self.beginning, beginning), (&mut self.rest, len - beginning)] {
@@ -101,7 +102,7 @@ impl Share<'_> {
     }
 }
 
-/// Waits for so many units, or for the exemption from having them.
+/// Waits for `count` units or for the exemption, whichever is available first.
 async fn more<'s>(
     units: &'s Semaphore,
     count: u32,
@@ -133,7 +134,7 @@ mod tests {
         runtime.expect("it starts").block_on(test);
     }
 
-    /// Whether everything was given back.
+    /// Returns whether all permits have been returned.
     fn is_whole(shares: &Shares) -> bool {
         let free = [&shares.beginnings, &shares.rest, &shares.exemption];
         free.map(Semaphore::available_permits) == [256, 768, 1]
@@ -146,7 +147,7 @@ mod tests {
             let (mut one, mut other, mut third) = (shares.share(), shares.share(), shares.share());
             assert_eq!(one.grow(512 * UNIT, SOON).await, Ok(()));
             assert_eq!(other.grow(300 * UNIT, SOON).await, Ok(()));
-            // There is no more, and one of them needs none.
+            // The budget is exhausted, but one body gets the exemption.
             assert_eq!(one.grow(1024 * UNIT, SOON).await, Ok(()));
             assert_eq!(other.grow(600 * UNIT, SOON).await, Err(GatherError::Crowded));
             assert_eq!(third.grow(BEGINNING_LEN, SOON).await, Ok(()), "it is short");

@@ -1,57 +1,60 @@
-//! The messages of a connection on HTTP/1.1, one at a time: each head is judged by the workers' codec before hyper sees it.
+//! HTTP/1.1 message framing. The workers' codec validates each request head before hyper sees it.
 //!
-//! What hyper cannot read it answers itself, with a status and no body. So it is given a head when that is whole and the
-//! codec has nothing against it, then the body that follows, and no byte of the next head before it has answered. Where the
-//! codec refuses a head, hyper has no part of it and nothing to send: the problem can be written to the socket.
+//! hyper responds to a request that it cannot parse with a bare status and no body. To return
+//! problem details instead, hyper receives a head only once it is complete and the codec has
+//! accepted it, then the body, and no byte of the next head until it has responded. When the codec
+//! rejects a head, hyper has seen none of it and has nothing to send, so the error response can be
+//! written directly to the socket.
 //!
-//! Invariant: while a message passes, every byte that is passed belongs to it, unless its chunks are no chunks; those hyper
-//! is given as they are, and it breaks the request off.
+//! Invariant: every byte passed to hyper belongs to the current message, unless the chunked
+//! encoding is malformed. Malformed chunks are passed unchanged, and hyper aborts the request.
 
 use ringhold_wire::http::decode::{Decoder, Refusal};
 
 use super::long_uri;
 
-/// Where in the messages of a connection the next byte is.
+/// Tracks message boundaries in the byte stream of a connection.
 #[derive(Debug)]
 pub(crate) struct Heads {
     decoder: Decoder,
     next: Next,
-    /// The heads that were let pass.
+    /// Number of heads accepted.
     passed: u64,
 }
 
 #[derive(Debug)]
 enum Next {
-    /// In a head, which is not whole.
+    /// Inside an incomplete head.
     Head,
-    /// So many bytes before the end of a message.
+    /// Number of bytes left in the message.
     Bytes(usize),
-    /// So many bytes before the chunks of a message.
+    /// Number of head bytes left before a chunked body.
     BytesBeforeChunks(usize),
     Chunks(Chunks),
 }
 
 impl Heads {
-    /// Before the first byte.
+    /// Creates the state for a new connection.
     pub(crate) const fn new() -> Self {
         Self { decoder: Decoder::new(), next: Next::Head, passed: 0 }
     }
 
-    /// The heads that were let pass.
+    /// Returns the number of heads accepted.
     pub(crate) fn passed(&self) -> u64 {
         self.passed
     }
 
-    /// Whether the next byte belongs to a message that passes.
+    /// Returns whether the next byte belongs to an accepted message.
     pub(crate) fn is_in_message(&self) -> bool {
         !matches!(self.next, Next::Head)
     }
 
-    /// Judges the head that `bytes` begin with; whether its message passes now. If not, it is not whole.
+    /// Validates the head at the start of `bytes`. Returns true if it is accepted, and false if it
+    /// is incomplete.
     ///
     /// # Errors
     ///
-    /// [`Refusal`]: what to answer; nothing more can be read of the connection.
+    /// The [`Refusal`] to respond with. No further requests can be read from the connection.
     pub(crate) fn judge(&mut self, bytes: &[u8]) -> Result<bool, Refusal> {
         let is_whole = self.judge_frame(bytes)?;
         if is_whole && !long_uri::is_sound(bytes) {
@@ -72,9 +75,10 @@ impl Heads {
         let next = match self.decoder.decode(bytes) {
             Ok(None) => return Ok(false),
             Ok(Some(request)) => Next::Bytes(request.head_len.saturating_add(request.body_len)),
-            // Where its end is known the refusal is one that is answered like any request.
+            // The request's length is known, so its error is sent like any other response.
             Err(Refusal { used: Some(used), .. }) => Next::Bytes(used),
-            // A body in chunks; what else is for this side has an end, or is no HTTP/1.1.
+            // A chunked body. Any other request for the control plane has a known length or is not
+            // HTTP/1.1.
             Err(Refusal { is_for_control: true, status: 501, .. }) => {
                 Next::BytesBeforeChunks(head_len(bytes))
             }
@@ -85,14 +89,14 @@ impl Heads {
         Ok(true)
     }
 
-    /// Notes that the head that passes next was made shorter by so many bytes.
+    /// Records that `len` bytes were removed from the head that is about to be passed on.
     pub(crate) fn shorten(&mut self, len: usize) {
         if let Next::Bytes(left) | Next::BytesBeforeChunks(left) = &mut self.next {
             *left -= len;
         }
     }
 
-    /// Has the next bytes pass; how many of them belong to the present message.
+    /// Consumes `bytes` up to the end of the current message and returns the number consumed.
     pub(crate) fn pass(&mut self, bytes: &[u8]) -> usize {
         let mut at = 0;
         while at < bytes.len() {
@@ -123,9 +127,9 @@ impl Heads {
     }
 }
 
-/// The length of the head that `bytes` begin with, which is whole.
+/// Returns the length of the complete head at the start of `bytes`.
 fn head_len(bytes: &[u8]) -> usize {
-    // Empty lines before a request say nothing (RFC 9112, 2.2).
+    // Empty lines before a request are ignored (RFC 9112, 2.2).
     let start = bytes.iter().take_while(|byte| matches!(byte, b'\r' | b'\n')).count();
     let mut at = start;
     while let Some(len) = bytes[at..].iter().position(|&byte| byte == b'\n') {
@@ -137,31 +141,31 @@ fn head_len(bytes: &[u8]) -> usize {
     bytes.len()
 }
 
-/// The chunks of a message and its trailers (RFC 9112, 7.1), read byte by byte as hyper reads them: what one of the two
-/// takes for the end of a message the other must.
+/// Parser state for a chunked body and its trailers (RFC 9112, 7.1). It mirrors hyper's parser byte
+/// by byte, because both must agree on where a message ends.
 #[derive(Clone, Copy, Debug)]
 enum Chunks {
-    /// Before the size of a chunk, or in it.
+    /// Before or inside a chunk size.
     Size(Option<u64>),
-    /// Behind a size, in what says nothing here: an extension if the first is a semicolon.
+    /// After a chunk size, in ignored bytes: whitespace, or an extension introduced by a semicolon.
     Behind { size: u64, is_extension: bool },
-    /// In the middle of the end of a line with a size.
+    /// Between the CR and LF of a size line.
     SizeEnd(u64),
-    /// So many bytes of a chunk and of its end.
+    /// Number of bytes left in a chunk, including its CRLF.
     Data(u64),
-    /// In the trailers.
+    /// Inside the trailers.
     Trailers(Trailers),
-    /// What comes is no chunk.
+    /// The chunked encoding is malformed.
     Broken,
 }
 
 #[derive(Clone, Copy, Debug)]
 enum Trailers {
     LineStart,
-    /// In the middle of the end of all.
+    /// Between the CR and LF that end the message.
     End,
     Line,
-    /// In the middle of the end of a line.
+    /// Between the CR and LF of a trailer line.
     LineEnd,
 }
 
@@ -170,7 +174,7 @@ impl Chunks {
         Self::Size(None)
     }
 
-    /// How many of these bytes are the message's, and whether it ends with them.
+    /// Returns how many of `bytes` belong to the message, and whether the message ends there.
     fn pass(&mut self, bytes: &[u8]) -> (usize, bool) {
         let mut at = 0;
         while let Some(&byte) = bytes.get(at) {
@@ -194,13 +198,14 @@ impl Chunks {
         (at, false)
     }
 
-    /// Where it is behind `byte`, which is no chunk's and does not end the message.
+    /// Returns the state after `byte`, which must be neither chunk data nor the last byte of the
+    /// message.
     fn after(self, byte: u8) -> Self {
         match (self, byte) {
             (Self::Size(size), b'0'..=b'9' | b'a'..=b'f' | b'A'..=b'F') => {
                 let digit = char::from(byte).to_digit(16).map_or(0, u64::from);
                 let grown = size.unwrap_or(0).checked_mul(16).map(|size| size + digit);
-                // Room for the two bytes of its end.
+                // Adding 2 for the chunk's CRLF must not overflow.
                 let grown = grown.filter(|&size| size < u64::MAX - 2);
                 grown.map_or(Self::Broken, |size| Self::Size(Some(size)))
             }
@@ -216,7 +221,7 @@ impl Chunks {
             (Self::Trailers(Trailers::LineStart), b'\r') => Self::Trailers(Trailers::End),
             (Self::Trailers(Trailers::Line), b'\r') => Self::Trailers(Trailers::LineEnd),
             (Self::Trailers(Trailers::LineEnd), b'\n') => Self::Trailers(Trailers::LineStart),
-            // A line feed alone is a part of a trailer.
+            // A bare LF is part of the trailer line.
             (Self::Trailers(Trailers::LineStart | Trailers::Line), _) => {
                 Self::Trailers(Trailers::Line)
             }

@@ -1,9 +1,10 @@
-//! A connection on its way from a worker to the control plane: its socket, and the bytes that were read from it.
+//! A connection handed from a worker to the control plane: the socket and the bytes already read
+//! from it.
 //!
-//! On HTTP/1.1 hyper is given one message at a time ([`Heads`]). A head that the codec refuses, or that comes too slowly, ends
-//! the connection: once all answers before it are with the socket the problem is written there, and what the client still
-//! sends is dropped for a while, since a socket that is closed with unread bytes is reset, and then the client may lose the
-//! answer (RFC 9112, 9.6).
+//! On HTTP/1.1, hyper receives one message at a time ([`Heads`]). A head that the codec rejects, or
+//! that arrives too slowly, ends the connection. The error response is written once all earlier
+//! responses are flushed. Further input is then discarded for a while, because closing a socket
+//! with unread bytes resets the connection and the client could lose the response (RFC 9112, 9.6).
 
 use std::io;
 use std::pin::Pin;
@@ -23,47 +24,49 @@ use crate::clock::Clock;
 use crate::shared::Shared;
 use crate::worker::connection::Stream as WorkerStream;
 
-/// The bytes that the kernel takes beyond what it has sent. Few, so that who reads slowly is seen to read: it takes more
-/// when half of them went, while its buffer of megabytes would have to be a third empty.
+/// Limit on unsent bytes in the kernel (`TCP_NOTSENT_LOWAT`). It is small so that the progress of a
+/// slow reader is visible: the socket becomes writable once half of these bytes are sent. Otherwise
+/// a third of a multi-megabyte send buffer would have to drain first.
 const UNSENT_LEN_MAX: u32 = 64 * 1024;
 
-/// How much of a head is read at once, and of what is dropped, in bytes.
+/// Size in bytes of each read of a head or of discarded input.
 const PIECE_LEN: usize = 8 * 1024;
-/// How many bytes are dropped after a refusal; with more the connection is closed at once.
+/// Maximum number of bytes discarded after a rejected head. Beyond that the connection is closed
+/// immediately.
 const DROPPED_LEN_MAX: usize = 1024 * 1024;
 
-/// What a worker gives away.
+/// A connection that a worker passes to the control plane.
 #[derive(Debug)]
 pub(crate) struct HandedOver {
-    /// The socket, registered nowhere.
+    /// The socket, not registered with any poller.
     pub(crate) stream: WorkerStream,
-    /// What was read and not executed.
+    /// Bytes that the worker read but did not execute.
     pub(crate) bytes: Vec<u8>,
 }
 
-/// A socket that gives what was read from it before, then what it receives.
+/// A stream that replays the bytes already read, then reads from the socket.
 #[derive(Debug)]
 pub(crate) struct Rewound {
     socket: Socket,
     bytes: Vec<u8>,
-    /// The bytes that were given.
+    /// Number of bytes of `bytes` already returned to the reader.
     given: usize,
     activity: Arc<Activity>,
     frames: Option<Frames>,
-    /// The messages on HTTP/1.1.
+    /// Message framing. `None` on HTTP/2.
     heads: Option<Heads>,
     refused: Option<Refused>,
     shared: Arc<Shared>,
 }
 
-/// How a connection ends whose head was refused.
+/// State of a connection that is closing after a rejected head.
 #[derive(Debug)]
 struct Refused {
     answer: Vec<u8>,
-    /// The bytes of it that went.
+    /// Number of response bytes written.
     sent: usize,
     has_ended: bool,
-    /// The bytes that were dropped since.
+    /// Number of input bytes discarded since the rejection.
     dropped: usize,
 }
 
@@ -74,7 +77,7 @@ enum Socket {
 }
 
 impl HandedOver {
-    /// The connection as tokio reads it.
+    /// Converts the connection into a tokio stream.
     pub(crate) fn into_stream(
         self,
         activity: Arc<Activity>,
@@ -125,7 +128,7 @@ impl Socket {
 }
 
 impl Rewound {
-    /// Gives what was read before, then what the socket has.
+    /// Reads the buffered bytes first, then from the socket.
     fn poll_all(
         &mut self,
         context: &mut Context<'_>,
@@ -155,7 +158,7 @@ impl Rewound {
         Poll::Ready(Ok(()))
     }
 
-    /// Counts `len` more of the bytes that were read before as given.
+    /// Marks `len` more buffered bytes as consumed.
     fn give(&mut self, len: usize) {
         self.given += len;
         if self.given == self.bytes.len() {
@@ -163,7 +166,7 @@ impl Rewound {
         }
     }
 
-    /// Gives bytes of the present message; its end, if that is in the buffer, is the last that is given.
+    /// Reads bytes of the current message, never past its end.
     fn poll_message(
         &mut self,
         heads: &mut Heads,
@@ -186,7 +189,7 @@ impl Rewound {
         Poll::Ready(Ok(()))
     }
 
-    /// Gives the next message, from its head on.
+    /// Reads the current message, or validates the next head and starts its message.
     fn poll_messages(
         &mut self,
         heads: &mut Heads,
@@ -224,7 +227,7 @@ impl Rewound {
         self.poll_message(heads, context, buffer)
     }
 
-    /// Keeps the target of the next head aside if hyper could not hold it.
+    /// Moves the target of the next head aside if it is too long for hyper.
     fn take_long_target(&mut self, heads: &mut Heads) {
         let len = self.bytes.len();
         if let Some(long) = long_uri::take_long(&mut self.bytes, self.given) {
@@ -233,7 +236,7 @@ impl Rewound {
         }
     }
 
-    /// Ends the connection with a refusal.
+    /// Starts closing the connection with an error response.
     fn refuse(&mut self, refusal: &Refusal, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut output = Output::at(Clock::start().now());
         http::refused(&Refusal { used: None, ..*refusal }, &self.shared.node, &mut output);
@@ -243,7 +246,8 @@ impl Rewound {
         self.poll_refused(context)
     }
 
-    /// Sends the refusal and drops what still comes; ready, with nothing, when the connection is to be closed.
+    /// Writes the error response and discards further input. Returns end of stream when the
+    /// connection should be closed.
     fn poll_refused(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(refused) = &mut self.refused else { return Poll::Ready(Ok(())) };
         if !self.activity.is_flushed(context) {

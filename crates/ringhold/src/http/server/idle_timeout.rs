@@ -1,10 +1,15 @@
-//! How long a connection of the control plane may be silent: the same as one of a worker.
+//! Timeouts for control plane connections. They match those of worker connections.
 //!
-//! Between two requests it may be silent for as long as the node's idle time-out says; the head of a request has
-//! [`HEAD_TIMEOUT`] from its first byte, and its client is told when that is over. While a request comes in or is worked on nothing is asked of it here: bodies have
-//! a pace of their own ([`gather`](super::read_body)). Once its answer is there, bytes of answers have to be taken: of a
-//! client that takes none the connection ends as a worker's does, after the node's patience or the idle time-out, whichever
-//! is shorter. On HTTP/2 only requests and frames of answers count ([`Frames`]), since pings of both sides go on without any.
+//! - Between requests, the node's idle timeout applies.
+//! - A request head must be complete within [`HEAD_TIMEOUT`] of its first byte, or the client gets
+//!   an error response.
+//! - No timeout applies here while a body is received or a request executes. Bodies have their own
+//!   minimum rate ([`read_body`](super::read_body)).
+//! - Once a response is ready, the client must keep reading. If it reads nothing, the connection is
+//!   closed after the stall timeout or the idle timeout, whichever is shorter.
+//!
+//! On HTTP/2 only requests and response frames count as activity ([`Frames`]), because both sides
+//! send pings on an idle connection.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -19,54 +24,57 @@ use super::long_uri::LongTarget;
 use crate::http::HEAD_TIMEOUT;
 use crate::shared::Shared;
 
-/// How often the idle time-out is looked up at least, since it can be changed.
+/// Maximum interval between checks, because the idle timeout can change at run time.
 const LOOK_PERIOD: Duration = Duration::from_secs(5);
 
-/// How long what a client still sends after a refusal is dropped before the connection is closed.
+/// How long input is discarded after a rejected head before the connection is closed.
 pub(crate) const LINGER_TIME: Duration = Duration::from_secs(1);
 
-/// The value of a time that is not set.
+/// Marks an unset timestamp.
 const NEVER: u64 = u64::MAX;
 
-/// What a connection does, as its socket and its requests note it.
+/// The activity of a connection, as recorded by its socket and its requests.
 #[derive(Debug)]
 pub(crate) struct Activity {
     since: Instant,
     is_http2: bool,
-    /// When it last did something, in milliseconds after `since`.
+    /// Time of the last activity, in milliseconds after `since`.
     last_ms: AtomicU64,
-    /// When the first byte of the head that is coming in came, in milliseconds after `since`; [`NEVER`]: none is.
+    /// Arrival time of the first byte of the incomplete head, in milliseconds after `since`.
+    /// [`NEVER`] if there is none.
     head_ms: AtomicU64,
-    /// Since when the socket takes nothing more, in milliseconds after `since`; [`NEVER`]: it does.
+    /// Time at which socket writes began to block, in milliseconds after `since`. [`NEVER`] if the
+    /// socket is writable.
     blocked_ms: AtomicU64,
-    /// The requests that came and whose answers have not been taken, ready or not.
+    /// Number of requests whose response has not been fully consumed, whether or not it is ready.
     answering: AtomicUsize,
-    /// Those of them whose answers are ready.
+    /// Number of in-flight requests whose response is ready.
     sending: AtomicUsize,
-    /// The requests that came whole since the beginning.
+    /// Total number of complete request heads received.
     begun: AtomicU64,
-    /// Whether an answer was taken by the protocol and may not be with the socket yet.
+    /// Whether hyper has consumed a response that it may not have flushed to the socket yet.
     is_unflushed: AtomicBool,
-    /// Whether the head that is coming in is not waited for any longer.
+    /// Whether the incomplete head has timed out.
     is_given_up: AtomicBool,
-    /// When it was refused what it sent, in milliseconds after `since`; [`NEVER`]: it was not.
+    /// Time at which a head was rejected, in milliseconds after `since`. [`NEVER`] if none was.
     refused_ms: AtomicU64,
-    /// Who reads, while it waits for one of these to change.
+    /// Waker of the reading task, while it waits for this state to change.
     reader: Mutex<Option<Waker>>,
-    /// The target of the request that comes next, if hyper cannot hold it.
+    /// Target of the next request, if it is too long for hyper.
     target: Mutex<Option<LongTarget>>,
 }
 
-/// A request that is being answered, until the last byte of its answer was taken or it is dropped.
+/// Guard that counts a request as in flight until its response is fully consumed or the request is
+/// dropped.
 #[derive(Debug)]
 pub(crate) struct Answering {
     activity: Arc<Activity>,
-    /// Whether the answer is ready.
+    /// Whether the response is ready.
     is_sending: bool,
 }
 
 impl Answering {
-    /// Notes that the answer is ready: from now on its bytes have to be taken.
+    /// Records that the response is ready. From now on the client must keep reading.
     pub(crate) fn send(mut self) -> Sending {
         self.activity.offered(self.activity.now_ms());
         self.is_sending = true;
@@ -74,14 +82,14 @@ impl Answering {
     }
 }
 
-/// An answer that is being taken, for each of its parts.
+/// Guard for a response that is being sent, shared by all its frames.
 #[derive(Clone, Debug)]
 pub(crate) struct Sending {
     _answering: Arc<Answering>,
 }
 
 impl Sending {
-    /// The same bytes; the answer counts as not taken for as long as they are anywhere.
+    /// Wraps `bytes` so that the response counts as unsent for as long as they are referenced.
     pub(crate) fn part(&self, bytes: Bytes) -> Bytes {
         Bytes::from_owner(Part { bytes, _sending: self.clone() })
     }
@@ -99,7 +107,7 @@ impl AsRef<[u8]> for Part {
 }
 
 impl Activity {
-    /// A connection that begins with `bytes`.
+    /// Creates the state for a connection that starts with `bytes`.
     pub(crate) fn new(bytes: &[u8]) -> Self {
         Self {
             since: Instant::now(),
@@ -118,22 +126,22 @@ impl Activity {
         }
     }
 
-    /// Keeps the target of the request that comes next.
+    /// Stores the target of the next request.
     pub(crate) fn keep_target(&self, target: LongTarget) {
         *self.target.lock() = Some(target);
     }
 
-    /// Takes what was kept for the request that has come.
+    /// Takes the target stored for the request that just arrived.
     pub(crate) fn take_target(&self) -> Option<LongTarget> {
         self.target.lock().take()
     }
 
-    /// The time, in milliseconds after `since`.
+    /// Returns the current time in milliseconds after `since`.
     pub(crate) fn now_ms(&self) -> u64 {
         u64::try_from(self.since.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Notes that bytes came.
+    /// Records that bytes were received.
     pub(crate) fn received(&self, now_ms: u64) {
         if self.is_http2 {
             return;
@@ -144,15 +152,15 @@ impl Activity {
         }
     }
 
-    /// Notes that part of a head is there and waits for the rest.
+    /// Records that a partial head has arrived.
     pub(crate) fn head_comes(&self, now_ms: u64) {
         if self.head_ms.load(Relaxed) == NEVER {
             self.head_ms.store(now_ms, Relaxed);
         }
     }
 
-    /// Whether `count` requests were passed on and all of them are answered, so that the next may pass. If not, whoever
-    /// asks is woken when that may have changed.
+    /// Returns whether `count` requests have started and all have finished, so that the next may be
+    /// passed to hyper. If not, registers the caller's waker.
     pub(crate) fn has_answered(&self, count: u64, context: &Context<'_>) -> bool {
         let has = self.answering.load(Relaxed) == 0 && self.begun.load(Relaxed) == count;
         if !has {
@@ -161,7 +169,8 @@ impl Activity {
         has
     }
 
-    /// Whether all that was answered is with the socket. If not, whoever asks is woken when it is.
+    /// Returns whether all responses have been flushed to the socket. If not, registers the
+    /// caller's waker.
     pub(crate) fn is_flushed(&self, context: &Context<'_>) -> bool {
         let is_flushed = !self.is_unflushed.load(Relaxed);
         if !is_flushed {
@@ -170,14 +179,14 @@ impl Activity {
         is_flushed
     }
 
-    /// Notes that the socket has all that the protocol had for it.
+    /// Records that hyper has flushed its output to the socket.
     pub(crate) fn flushed(&self) {
         if self.answering.load(Relaxed) == 0 && self.is_unflushed.swap(false, Relaxed) {
             self.wake_reader();
         }
     }
 
-    /// Whether the head that is coming in is not waited for any longer; whoever asks is woken when that is so.
+    /// Returns whether the incomplete head has timed out. If not, registers the caller's waker.
     pub(crate) fn is_given_up(&self, context: &Context<'_>) -> bool {
         let is_given_up = self.is_given_up.load(Relaxed);
         if !is_given_up {
@@ -186,7 +195,7 @@ impl Activity {
         is_given_up
     }
 
-    /// Notes that the connection ends with a refusal.
+    /// Records that the connection is closing with an error response.
     pub(crate) fn refused(&self, now_ms: u64) {
         self.refused_ms.store(now_ms, Relaxed);
     }
@@ -198,12 +207,13 @@ impl Activity {
         }
     }
 
-    /// What notes the frames of answers among the bytes that go; `None` on HTTP/1.1, where all are answers.
+    /// Returns a scanner for response frames in the outgoing bytes. Returns `None` on HTTP/1.1,
+    /// where all outgoing bytes are responses.
     pub(crate) fn frames(&self) -> Option<Frames> {
         self.is_http2.then(Frames::default)
     }
 
-    /// Notes that the socket took bytes, and whether any were an answer's.
+    /// Records a successful socket write, and whether it contained response bytes.
     pub(crate) fn sent(&self, is_answer: bool, now_ms: u64) {
         self.blocked_ms.store(NEVER, Relaxed);
         if is_answer {
@@ -211,14 +221,15 @@ impl Activity {
         }
     }
 
-    /// Notes that the socket takes nothing more for now.
+    /// Records that a socket write would block.
     pub(crate) fn blocked(&self, now_ms: u64) {
         if self.blocked_ms.load(Relaxed) == NEVER {
             self.blocked_ms.store(now_ms, Relaxed);
         }
     }
 
-    /// Notes that the head of a request is whole; it is being answered until what this returns is dropped.
+    /// Records a complete request head. The request is in flight until the returned guard is
+    /// dropped.
     pub(crate) fn begin(self: &Arc<Self>) -> Answering {
         self.begun(self.now_ms());
         Answering { activity: Arc::clone(self), is_sending: false }
@@ -244,7 +255,8 @@ impl Activity {
         self.wake_reader();
     }
 
-    /// How long it may go on as it is; zero: it was silent for too long. An answer may stand untaken for `stall_max`.
+    /// Returns the time until the next check, or zero if the connection has timed out. A response
+    /// may go unread for `stall_max`.
     fn left(&self, now_ms: u64, stall_max: Duration, idle_max: Option<Duration>) -> Duration {
         let now = Duration::from_millis(now_ms);
         let at = |time: &AtomicU64| {
@@ -267,7 +279,7 @@ impl Activity {
         end.map_or(LOOK_PERIOD, |end| end.saturating_sub(now).min(LOOK_PERIOD))
     }
 
-    /// Whether it is in the middle of a head and can be told that it is too slow.
+    /// Returns whether a head is incomplete and a timeout response can be sent for it.
     fn may_be_told(&self) -> bool {
         !self.is_http2
             && !self.is_given_up.load(Relaxed)
@@ -277,14 +289,14 @@ impl Activity {
             && self.blocked_ms.load(Relaxed) == NEVER
     }
 
-    /// Ends when it was silent for too long, and had its time to be told so.
+    /// Completes when the connection has timed out, after allowing time to send a timeout response.
     pub(crate) async fn is_over(&self, shared: &Shared) {
         loop {
             let left = self.left(self.now_ms(), shared.stall_timeout, shared.idle_timeout());
             if !left.is_zero() {
                 tokio::time::sleep(left).await;
             } else if self.may_be_told() {
-                // Whoever reads says why.
+                // The reading task sends the timeout response.
                 self.refused(self.now_ms());
                 self.is_given_up.store(true, Relaxed);
                 self.wake_reader();
@@ -301,22 +313,23 @@ impl Drop for Answering {
     }
 }
 
-/// The length of a frame's head, in bytes (RFC 9113, 4.1).
+/// Length of an HTTP/2 frame header in bytes (RFC 9113, 4.1).
 const FRAME_HEAD_LEN: usize = 9;
 
-/// Finds the frames of answers among the bytes that go over HTTP/2, however they are cut: `DATA`, `HEADERS` and
-/// `CONTINUATION`. The others (settings, pings, window updates, resets) say nothing of whether a client takes its answers.
+/// Detects response frames (`DATA`, `HEADERS` and `CONTINUATION`) in outgoing HTTP/2 bytes, however
+/// the writes are split. Other frames (settings, pings, window updates, resets) do not show that
+/// the client is reading its responses.
 #[derive(Debug, Default)]
 pub(crate) struct Frames {
-    /// The beginning of a head that has not gone whole.
+    /// The current frame header, which may be incomplete.
     head: [u8; FRAME_HEAD_LEN],
     head_len: usize,
-    /// The bytes of the present frame's payload that are still to go.
+    /// Unsent payload bytes of the current frame.
     payload_left: usize,
 }
 
 impl Frames {
-    /// Looks at the next bytes that went; whether any of them was an answer's.
+    /// Scans the next bytes written and returns whether any belong to a response frame.
     pub(crate) fn sent(&mut self, mut bytes: &[u8]) -> bool {
         let mut is_answer = false;
         while !bytes.is_empty() {
@@ -334,7 +347,7 @@ impl Frames {
                 let len = bytes.len().min(self.payload_left);
                 (self.payload_left, bytes) = (self.payload_left - len, &bytes[len..]);
             }
-            // An empty frame that ends an answer counts with its head.
+            // Frame headers count too, so that an empty frame that ends a response is detected.
             is_answer |= matches!(self.head[3], 0 | 1 | 9);
         }
         is_answer
@@ -387,7 +400,7 @@ mod tests {
             assert_ne!(one.left(secs * 1000, STALL, half), Duration::ZERO, "a slow reader");
             one.sent(true, secs * 1000);
         }
-        // What was handed to the protocol may not have reached the socket.
+        // Bytes handed to hyper may not have reached the socket.
         one.blocked(4_000_000);
         one.ended(true, 4_000_000);
         one.blocked(4_050_000);
@@ -402,7 +415,7 @@ mod tests {
             let len = u8::try_from(payload.len()).expect("a short one");
             [&[0, 0, len, kind, 0, 0, 0, 0, 1], payload].concat()
         };
-        // Payloads that look like heads of the other kind.
+        // Each payload looks like the header of the other frame type.
         let ping = frame(6, &[0; 8]);
         let data = frame(0, &[6; 40]);
         let (settings, end) = (frame(4, &[]), frame(0, &[]));

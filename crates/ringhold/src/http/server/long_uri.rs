@@ -1,22 +1,23 @@
-//! The target of a request, however long: one that hyper cannot hold is kept beside it.
+//! Support for request targets that exceed hyper's length limit.
 //!
-//! A key of 65,535 bytes takes up to three times as many when it is percent-encoded, and a path of hyper has 65,534 at most. So
-//! a longer one is taken out of the head before hyper sees it, and goes with the request as an extension. Everything here
-//! asks for a path or a query by these functions, never of the request itself.
+//! A key of 65,535 bytes grows up to threefold when percent-encoded, but hyper limits a path to
+//! 65,534 bytes. A longer target is removed from the head before hyper sees it and attached to the
+//! request as an extension. Handlers must therefore get the path and query from these functions,
+//! never from the request's URI.
 
 use hyper::Uri;
 use hyper::http::request::Parts;
 
-/// The longest target that hyper takes, in bytes.
+/// Maximum target length that hyper accepts, in bytes.
 const LEN_MAX: usize = 65_534;
-/// Longer ones are looked at in pieces of so many bytes.
+/// Longer targets are validated in pieces of this many bytes.
 const PIECE_LEN: usize = 32 * 1024;
 
-/// A target that is longer than hyper takes.
+/// A request target that is too long for hyper.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LongTarget(pub(crate) Box<str>);
 
-/// The path and query of a request.
+/// Returns the path and query of a request.
 pub(crate) fn target(parts: &Parts) -> &str {
     match parts.extensions.get::<LongTarget>() {
         Some(LongTarget(long)) => long,
@@ -24,18 +25,18 @@ pub(crate) fn target(parts: &Parts) -> &str {
     }
 }
 
-/// The path of a request.
+/// Returns the path of a request.
 pub(crate) fn path(parts: &Parts) -> &str {
     let target = target(parts);
     target.split_once('?').map_or(target, |(path, _)| path)
 }
 
-/// The query of a request; empty when there is none.
+/// Returns the query of a request, or an empty string.
 pub(crate) fn query(parts: &Parts) -> &str {
     target(parts).split_once('?').map_or("", |(_, query)| query)
 }
 
-/// Where the target of the request that `head` begins with stands.
+/// Returns the byte range of the target in the request line at the start of `head`.
 fn place_of(head: &[u8]) -> Option<std::ops::Range<usize>> {
     let start = head.iter().take_while(|byte| byte.is_ascii_whitespace()).count();
     let line = head[start..].split(|&byte| byte == b'\n').next()?;
@@ -44,8 +45,8 @@ fn place_of(head: &[u8]) -> Option<std::ops::Range<usize>> {
     Some(from..from + len)
 }
 
-/// Whether the target of the request that `head` begins with is one that hyper takes, but for its length: it knows fewer
-/// characters.
+/// Returns whether hyper would accept the target in `head`, ignoring its length. hyper allows fewer
+/// characters than the workers' codec.
 pub(crate) fn is_sound(head: &[u8]) -> bool {
     let bytes = place_of(head).map_or(&[][..], |place| &head[place]);
     if bytes.len() <= LEN_MAX {
@@ -67,7 +68,8 @@ fn are_sound(before: &str, mut text: &str) -> bool {
     true
 }
 
-/// Takes a target that hyper does not hold out of the sound head that `bytes` has from `at` on, and leaves `/` in its place.
+/// If the target of the valid head at `bytes[at..]` is too long for hyper, replaces it with `/` and
+/// returns it.
 pub(crate) fn take_long(bytes: &mut Vec<u8>, at: usize) -> Option<LongTarget> {
     let place = place_of(&bytes[at..]).filter(|place| place.len() > LEN_MAX)?;
     let place = at + place.start..at + place.end;

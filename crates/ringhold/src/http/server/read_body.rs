@@ -1,9 +1,14 @@
-//! The bodies of requests: gathered in memory, of which all together have a part, or received into the store's pages.
+//! Reads request bodies, either into buffers under a shared memory budget or directly into store
+//! pages.
 //!
-//! A body takes its share of the memory as it comes ([`shares`](super::body_budget)), and gives it back with the bytes; who would
-//! wait for more too long is told to come again. So that nobody keeps it, a body may not stand still, and has to come as fast as a worker asks of a
-//! request ([`pace`](crate::worker::slow_client)). A value, or what is added to one, goes into pages as soon as it is long enough for them, whether
-//! or not its length is known; what is gathered of it before that is short.
+//! A buffered body reserves memory as it arrives ([`body_budget`](super::body_budget)) and releases
+//! it when the buffer is dropped. A request that waits too long for memory gets a retryable error.
+//! To keep a client from holding memory indefinitely, a body must not stall and must arrive at the
+//! minimum rate that workers require ([`slow_client`](crate::worker::slow_client)).
+//!
+//! A value, or data appended or prepended to one, moves to store pages as soon as it is long enough
+//! for them, whether or not its length is known in advance. Only a short prefix is buffered before
+//! that.
 
 use std::time::Duration;
 
@@ -21,44 +26,44 @@ use crate::http::local_dispatch::plain_head;
 use crate::http::routes::{Reply, State};
 use crate::worker::slow_client::time_max;
 
-/// The value of a request on a key.
+/// The received body of a key request.
 #[derive(Debug)]
 pub(crate) enum Received<'s> {
-    /// It is short, or no value.
+    /// A buffered body: a short value, or data that is not a value.
     Bytes(Gathered<'s>),
-    /// It is in the store's pages, or there is no room for it.
+    /// A value in store pages, or one for which the store had no memory.
     Pages(Body),
 }
 
-/// A body that has come whole.
+/// A complete body in memory.
 #[derive(Debug)]
 pub(crate) struct Gathered<'s> {
     pub(crate) bytes: Vec<u8>,
-    /// Its share of the memory of all bodies.
+    /// The body's reservation in the shared budget.
     _share: Share<'s>,
 }
 
-/// Why a body was not gathered.
+/// The reason why a body could not be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum GatherError {
-    /// The node stops.
+    /// The node is shutting down.
     Stopping,
-    /// The bodies of others take all memory that there is for them.
+    /// Other bodies have exhausted the shared budget.
     Crowded,
-    /// It is over the limit.
+    /// The body exceeds the size limit.
     TooLong,
-    /// It comes too slowly.
+    /// The body stalled or arrived below the minimum rate.
     TooSlow,
-    /// Its sender has broken it off.
+    /// The client aborted the body, or its chunks are malformed.
     Broken,
 }
 
 impl State {
-    /// Gathers a body of at most `len_max` bytes.
+    /// Reads a body of at most `len_max` bytes into memory.
     ///
     /// # Errors
     ///
-    /// [`GatherError`], see its variants.
+    /// See the variants of [`GatherError`].
     pub(crate) async fn gather(
         &self,
         body: Upload,
@@ -77,11 +82,12 @@ impl State {
         Ok(Gathered { bytes, _share: share })
     }
 
-    /// Receives the body of a request on a key, of at most `len_max` bytes.
+    /// Reads the body of a key request, at most `len_max` bytes. Large values go directly into
+    /// store pages.
     ///
     /// # Errors
     ///
-    /// [`GatherError`], see its variants.
+    /// See the variants of [`GatherError`].
     pub(crate) async fn receive(
         &self,
         parts: &Parts,
@@ -122,14 +128,16 @@ impl State {
         let mut has_room = pages.write(cells, &bytes, self.now());
         drop((bytes, share));
         has_room = has_room && pages.write(cells, &next, self.now());
-        // What finds no room is dropped as it comes: who sends without reading would lose an answer in the middle.
+        // If the store is out of memory, keep reading and discard the rest. A client that sends
+        // without reading would lose a response sent in the middle of the body.
         while let Some(data) = coming.next().await? {
             has_room = has_room && pages.write(cells, &data, self.now());
         }
         Ok(Received::Pages(pages))
     }
 
-    /// What to answer when a body was not gathered; the code and the detail are those of one that is too long.
+    /// Builds the error response for a body that could not be read. `code` and `detail` are used if
+    /// the body is too long.
     pub(crate) fn not_gathered(&self, error: GatherError, code: &str, detail: &str) -> Reply {
         match error {
             GatherError::Stopping => self.problem(503, "stopping", "the node stops"),
@@ -150,26 +158,27 @@ impl State {
     }
 }
 
-/// A body that comes in.
+/// Reads a body while enforcing its size limit and minimum rate.
 struct Coming {
     body: Upload,
     began: Instant,
-    /// When its last bytes came.
+    /// Time at which the last bytes arrived.
     moved: Instant,
-    /// The bytes of it that have come.
+    /// Number of bytes received.
     len: usize,
     len_max: usize,
     patience: Duration,
 }
 
 impl Coming {
-    /// A body whose time begins now.
+    /// Creates a reader and starts its timeouts.
     fn new(body: Upload, len_max: usize, patience: Duration) -> Self {
         let now = Instant::now();
         Self { body, began: now, moved: now, len: 0, len_max, patience }
     }
 
-    /// Makes `share` that of what has come. How long that takes is not its sender's matter.
+    /// Grows `share` to cover the bytes received. Time spent waiting for memory does not count
+    /// against the client.
     async fn take_share(&mut self, share: &mut Share<'_>) -> Result<(), GatherError> {
         let before = Instant::now();
         share.grow(self.len, self.patience).await?;
@@ -178,7 +187,7 @@ impl Coming {
         Ok(())
     }
 
-    /// Its next bytes; `None` at its end.
+    /// Returns the next bytes, or `None` at the end of the body.
     async fn next(&mut self) -> Result<Option<Bytes>, GatherError> {
         loop {
             let until = self.began + time_max(self.len, self.patience);
@@ -188,7 +197,7 @@ impl Coming {
                 None => return Ok(None),
                 Some(frame) => frame.map_err(|_| GatherError::Broken)?,
             };
-            // What is no data are trailers, which say nothing here.
+            // Frames other than data are trailers, which are ignored.
             let Ok(data) = frame.into_data() else { continue };
             if data.len() > self.len_max - self.len {
                 return Err(GatherError::TooLong);

@@ -1,4 +1,4 @@
-//! The body of a request on its way in, and what becomes of one that is refused before it has come.
+//! Incoming request bodies, and draining the body of a request that is rejected early.
 
 use http_body_util::BodyExt as _;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
@@ -6,36 +6,36 @@ use hyper::{Request, Version};
 
 use super::idle_timeout::LINGER_TIME;
 
-/// The most of the body of a refused request that is read and dropped, in bytes: some times what may be on its way, which is a
-/// window of 1 MiB.
+/// Maximum number of bytes read and discarded from the body of a rejected request. This is several
+/// times the 1 MiB flow control window, which bounds the data in flight.
 const DROPPED_LEN_MAX: usize = 4 * 1024 * 1024;
 
-/// The body of a request.
+/// A request body that is drained when dropped.
 ///
-/// Over HTTP/2 a body that is dropped before its end has its stream reset at once, behind the answer (RFC 9113, 8.1), and
-/// many clients that still send then lose the answer. So what comes of it is dropped here for a while, as a worker does
-/// with a connection that it closes.
+/// On HTTP/2, dropping an unfinished body resets its stream right after the response (RFC 9113,
+/// 8.1), and many clients that are still sending then lose the response. The rest of the body is
+/// therefore read and discarded for a while, as a worker does with a connection that it closes.
 #[derive(Debug)]
 pub(crate) struct Upload {
-    /// There until it is dropped.
+    /// Always `Some` until the value is dropped.
     body: Option<Incoming>,
     is_stream: bool,
 }
 
 impl Upload {
-    /// Takes the body out of a request.
+    /// Splits a request into its head and body.
     pub(crate) fn of(request: Request<Incoming>) -> (hyper::http::request::Parts, Self) {
         let (parts, body) = request.into_parts();
         let is_stream = parts.version >= Version::HTTP_2;
         (parts, Self { body: Some(body), is_stream })
     }
 
-    /// Its length, as far as that is known.
+    /// Returns the known bounds of the body's length.
     pub(crate) fn size_hint(&self) -> SizeHint {
         self.body.as_ref().map_or_else(SizeHint::default, Incoming::size_hint)
     }
 
-    /// What comes next of it; `None` at its end.
+    /// Returns the next frame, or `None` at the end of the body.
     pub(crate) async fn frame(&mut self) -> Option<hyper::Result<Frame<hyper::body::Bytes>>> {
         self.body.as_mut()?.frame().await
     }
@@ -50,7 +50,7 @@ impl Drop for Upload {
     }
 }
 
-/// Reads a body to its end, or to the most that is dropped.
+/// Discards the rest of a body, up to [`DROPPED_LEN_MAX`] bytes.
 async fn drop_some(mut body: Incoming) {
     let mut left = DROPPED_LEN_MAX;
     while let Some(Ok(frame)) = body.frame().await {
