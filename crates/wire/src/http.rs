@@ -1,4 +1,5 @@
-//! HTTP/1.1 (RFC 9110, 9112): requests on keys, which the workers serve themselves; responses, as clients read them.
+//! HTTP/1.1 codecs (RFC 9110, 9112): key requests, which the workers serve directly, and responses
+//! as read by clients.
 
 pub mod decode;
 pub mod encode;

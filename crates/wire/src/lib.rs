@@ -1,9 +1,9 @@
-//! Client protocols as bytes in and bytes out: RESP and HTTP/1.1.
+//! I/O-free codecs for the client protocols: RESP and HTTP/1.1.
 //!
-//! Both ends are here: a server's decoders of commands and requests, a client's of replies and responses. Decoders are
-//! incremental and bounded: they take the bytes that have not been consumed yet, say how many make up the next
-//! command or reply, and give the same result however the bytes were split. Encoders append to a buffer. This crate
-//! knows nothing of nodes, stores and sockets.
+//! The crate covers both sides: servers decode commands and requests, and clients decode replies
+//! and responses. Decoders are incremental and bounded. They take the unconsumed bytes, report how
+//! many form the next message, and give the same result however the input is split. Encoders append
+//! to a buffer. The crate does not depend on nodes, stores or sockets.
 #![no_std]
 #![cfg_attr(
     not(test),

@@ -1,9 +1,9 @@
-//! Requests of HTTP/1.1, parsed by `httparse`, as operations on keys.
+//! Decodes HTTP/1.1 requests into key operations, using `httparse`.
 //!
-//! The decoder takes the bytes of a connection that no request has consumed. A head that arrives slowly is not
-//! parsed again for each byte, but for each line. What cannot be served is a [`Refusal`] with the status
-//! to answer; whatever leaves the limits of the next request in doubt closes the connection (RFC 9112, 6.3 and
-//! 11.2, "request smuggling").
+//! The decoder takes the unconsumed bytes of a connection. A head that arrives slowly is reparsed
+//! once per line rather than once per byte. A request that cannot be served yields a [`Refusal`]
+//! with the status to respond with. Any error that makes the start of the next request ambiguous
+//! closes the connection (RFC 9112, 6.3 and 11.2, "request smuggling").
 
 use alloc::borrow::Cow;
 use core::fmt;
@@ -17,121 +17,123 @@ use ringhold_types::limits::KEY_LEN_MAX;
 use super::target::{FILL_WITHIN_DEFAULT, target_of};
 pub use super::target::{TTL_MAX, database, duration};
 
-/// The longest request line, in bytes: a key of the greatest length, each byte percent-encoded, and the rest.
+/// Maximum length of a request line in bytes: the longest key with every byte percent-encoded, plus
+/// the rest of the line.
 pub const REQUEST_LINE_LEN_MAX: usize = 3 * KEY_LEN_MAX + 1024;
-/// The most bytes of header fields.
+/// Maximum total size of the header fields, in bytes.
 pub const FIELDS_LEN_MAX: usize = 16 * 1024;
-/// The most header fields.
+/// Maximum number of header fields.
 pub const FIELDS_MAX: usize = 64;
 
-/// What a client wants done with a key.
+/// The operation to perform on a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// Read it.
+    /// Reads the value.
     Get,
-    /// Read its head.
+    /// Reads the metadata only.
     Head,
-    /// Set it.
+    /// Sets the value.
     Put,
-    /// Delete it.
+    /// Deletes the key.
     Delete,
-    /// `POST …:incr`: add to a counter.
+    /// `POST …:incr`: adds to a counter.
     Incr,
-    /// `POST …:touch`: give it a new time to live.
+    /// `POST …:touch`: sets a new time to live.
     Touch,
-    /// `POST …:append`: add the body at its end.
+    /// `POST …:append`: appends the body to the value.
     Append,
-    /// `POST …:prepend`: add the body at its beginning.
+    /// `POST …:prepend`: prepends the body to the value.
     Prepend,
-    /// `POST …:fill-lease`: read it, or become the one who fills it.
+    /// `POST …:fill-lease`: reads the value, or acquires the lease to fill it.
     FillLease,
 }
 
 impl Method {
-    /// Whether the body is a value, or becomes a part of one.
+    /// Returns whether the request body is a value or part of one.
     #[must_use]
     pub const fn brings_value(self) -> bool {
         matches!(self, Self::Put | Self::Append | Self::Prepend)
     }
 }
 
-/// One request on a key, its body not included.
+/// A decoded key request, without its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "each is a field of the request, not a state")]
 pub struct Request<'a> {
-    /// What is to be done.
+    /// The operation to perform.
     pub method: Method,
-    /// The namespace of the key, if it is a database.
+    /// The key's namespace, if it is one of the built-in databases.
     pub namespace: NamespaceId,
-    /// The name of the key's namespace, if it is no database: its number is for the node to find.
+    /// The name of the key's namespace, if it is not a database. The node resolves it to an id.
     pub namespace_name: Option<&'a str>,
-    /// The key, decoded; 1 to [`KEY_LEN_MAX`] bytes.
+    /// The percent-decoded key, 1 to [`KEY_LEN_MAX`] bytes.
     pub key: Cow<'a, [u8]>,
-    /// `ttl=`, or the field `Ringhold-TTL`.
+    /// Time to live, from `ttl=` or the `Ringhold-TTL` header.
     pub ttl: Option<Duration>,
-    /// `stale_for=`: how long the entry can be read as stale after its time to live.
+    /// `stale_for=`: how long the entry remains readable as stale after its time to live.
     pub stale_for: Option<Duration>,
-    /// `by=`: what is added to a counter.
+    /// `by=`: the amount to add to a counter.
     pub by: i64,
-    /// `initial=`: what a counter that is missing begins at.
+    /// `initial=`: the initial value of a missing counter.
     pub initial: i64,
     /// Whether deleting a missing key is an error (`strict=true`).
     pub is_strict: bool,
-    /// `fill_within=`: how long a fill lease holds.
+    /// `fill_within=`: the duration of a fill lease.
     pub fill_within: Duration,
-    /// `early=`: a value whose time to live ends within this is to be renewed.
+    /// `early=`: refresh a value that expires within this time.
     pub early: Duration,
-    /// `Ringhold-Fill-Lease`: the lease under which the value was made.
+    /// `Ringhold-Fill-Lease`: the lease under which the value was computed.
     pub lease: Option<u64>,
-    /// `Content-Type`, unless it is that of an HTML form.
+    /// `Content-Type`, unless it is the HTML form type.
     pub content_type: Option<&'a [u8]>,
     /// `Content-Encoding`.
     pub content_encoding: Option<&'a [u8]>,
-    /// Whether the client would wait for another's fill (`Prefer: wait=`, RFC 7240).
+    /// Whether the client is willing to wait for another client's fill (`Prefer: wait=`, RFC 7240).
     pub is_wait_preferred: bool,
-    /// `If-Match`, as it was sent; of several fields one list.
+    /// Raw `If-Match` value. Repeated headers are joined into one list.
     pub if_match: Option<Cow<'a, [u8]>>,
-    /// `If-None-Match`, as it was sent; of several fields one list.
+    /// Raw `If-None-Match` value. Repeated headers are joined into one list.
     pub if_none_match: Option<Cow<'a, [u8]>>,
-    /// `Authorization`, as it was sent.
+    /// Raw `Authorization` value.
     pub authorization: Option<&'a [u8]>,
-    /// `Host`, as it was sent.
+    /// Raw `Host` value.
     pub host: Option<&'a [u8]>,
-    /// `Origin`, as it was sent.
+    /// Raw `Origin` value.
     pub origin: Option<&'a [u8]>,
     /// Whether the client waits for `100 Continue` before it sends the body.
     pub is_continue_expected: bool,
-    /// Whether the connection stays open after the answer.
+    /// Whether the connection stays open after the response.
     pub is_keep_alive: bool,
-    /// Whether the client has to be told so: one of HTTP/1.0 takes silence for the contrary.
+    /// Whether the response must confirm keep-alive. An HTTP/1.0 client otherwise assumes that the
+    /// connection closes.
     pub is_keep_alive_told: bool,
-    /// The bytes of the head; the body follows them.
+    /// Length of the head in bytes. The body follows it.
     pub head_len: usize,
-    /// The bytes of the body.
+    /// Length of the body in bytes.
     pub body_len: usize,
 }
 
-/// What is left of most requests once they are decoded: the key's place and what is done with it.
+/// Compact form of a request that uses no uncommon options, which covers most requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plain {
-    /// What is to be done.
+    /// The operation to perform.
     pub method: Method,
-    /// The namespace of the key.
+    /// The key's namespace.
     pub namespace: NamespaceId,
-    /// The key, as a range of the head.
+    /// The key, as a byte range of the head.
     pub key: Range<usize>,
-    /// `ttl=`, or the field `Ringhold-TTL`.
+    /// Time to live, from `ttl=` or the `Ringhold-TTL` header.
     pub ttl: Option<Duration>,
-    /// `stale_for=`.
+    /// The `stale_for=` parameter.
     pub stale_for: Option<Duration>,
-    /// Whether the connection stays open after the answer.
+    /// Whether the connection stays open after the response.
     pub is_keep_alive: bool,
-    /// Whether the client has to be told so.
+    /// Whether the response must confirm keep-alive (HTTP/1.0).
     pub is_keep_alive_told: bool,
 }
 
 impl<'a> Request<'a> {
-    /// A request of no key that asks for nothing.
+    /// Returns a request with an empty key and default options.
     const fn empty() -> Self {
         Self {
             method: Method::Get,
@@ -162,9 +164,11 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// The request without what few have; `None` when it has some of that, so that it has to be decoded again to be
-    /// executed. `head` is what it was decoded from, `namespace` the number of its namespace. Whether its sender may use
-    /// the node is for the caller to check.
+    /// Returns the compact form of the request, or `None` if it uses uncommon options and must be
+    /// decoded again for execution.
+    ///
+    /// `head` is the input that the request was decoded from, and `namespace` is its resolved
+    /// namespace id. The caller must check that the client is authorized.
     #[must_use]
     pub fn plain(&self, head: &'a [u8], namespace: NamespaceId) -> Option<Plain> {
         let Cow::Borrowed(key) = &self.key else { return None };
@@ -190,7 +194,7 @@ impl<'a> Request<'a> {
 }
 
 impl Plain {
-    /// A `GET` of the key in this range, in the default namespace, on a connection that stays open.
+    /// Creates a keep-alive `GET` in the default namespace for the key at the given range.
     #[must_use]
     pub const fn read_of(key: Range<usize>) -> Self {
         Self {
@@ -204,7 +208,8 @@ impl Plain {
         }
     }
 
-    /// The request that it was, but for what was only looked at before: host, origin, authorization, lengths.
+    /// Expands to a full request. The host, origin, authorization and lengths are not restored:
+    /// they were only needed before execution.
     #[must_use]
     pub fn request<'a>(&self, head: &'a [u8]) -> Request<'a> {
         Request {
@@ -220,23 +225,25 @@ impl Plain {
     }
 }
 
-/// A request that is not served, and what to answer.
+/// A rejected request and the error to respond with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// The status code.
+    /// The HTTP status code.
     pub status: u16,
-    /// A stable name of the cause, the end of the problem's type.
+    /// Stable identifier of the cause. It is the last segment of the problem type.
     pub code: &'static str,
-    /// What to do about it.
+    /// Human-readable explanation and remedy.
     pub detail: &'static str,
-    /// Whether it answers a `HEAD`: the answer has no body then.
+    /// Whether the request was a `HEAD`, whose response has no body.
     pub is_head: bool,
-    /// For 405: what is allowed.
+    /// The `Allow` header of a 405 response.
     pub allow: Option<&'static str>,
-    /// Head and body together, where their end is known; the connection must close where it is not.
+    /// Length of head and body in bytes. `None` if the length is unknown, in which case the
+    /// connection must close.
     pub used: Option<usize>,
-    /// Whether it is no request on a key, or framed in a way that is not read here: the connection belongs to the
-    /// control plane from this request on. What else stands here is for where there is none.
+    /// Whether the control plane must take over the connection from this request on, because it is
+    /// not a key request or uses framing that this decoder does not support. The other fields are
+    /// the response to use if there is no control plane.
     pub is_for_control: bool,
 }
 
@@ -256,29 +263,29 @@ pub(super) const fn for_control(refusal: Refusal) -> Refusal {
     Refusal { is_for_control: true, ..refusal }
 }
 
-/// The search for the end of a head that has not come whole.
+/// Incremental decoder for request heads.
 ///
-/// The result is the same however the bytes were split: what is wrong with a head is told by the first line that shows
-/// it, or by the first byte that is beyond a limit, whichever comes first.
+/// The result does not depend on how the input is split. An invalid head is reported at the first
+/// line that reveals the error or the first byte over a limit, whichever comes first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Decoder {
-    /// The bytes in which the head does not end.
+    /// Number of bytes already searched without finding the end of the head.
     seen: usize,
 }
 
 impl Decoder {
-    /// A decoder before the first byte.
+    /// Creates a decoder for a new connection.
     #[must_use]
     pub const fn new() -> Self {
         Self { seen: 0 }
     }
 
-    /// Decodes the head that `input` begins with; `None` while it is not whole. After `None` the same bytes and more
-    /// must be handed in.
+    /// Decodes the head at the start of `input`. Returns `None` if it is incomplete; the next call
+    /// must then pass the same bytes followed by more.
     ///
     /// # Errors
     ///
-    /// [`Refusal`]: what to answer instead of serving the request.
+    /// The [`Refusal`] to respond with instead of serving the request.
     pub fn decode<'a>(&mut self, input: &'a [u8]) -> Result<Option<Request<'a>>, Refusal> {
         if let Some(preface) = preface(input) {
             return preface.map(|()| None);
@@ -292,7 +299,7 @@ impl Decoder {
         match head.parse_with_uninit_headers(input, &mut fields) {
             Ok(httparse::Status::Complete(len)) => {
                 self.seen = 0;
-                // No limit is below this length.
+                // A shorter head cannot exceed any limit.
                 if len > FIELDS_LEN_MAX {
                     check_len(input.get(..len).unwrap_or_default())?;
                 }
@@ -307,10 +314,11 @@ impl Decoder {
         }
     }
 
-    /// Waits for more of a head whose lines are good so far, unless it cannot become one.
+    /// Handles an incomplete head whose lines are valid so far. Fails if it cannot become valid.
     #[cold]
     fn wait<T>(&mut self, input: &[u8]) -> Result<Option<T>, Refusal> {
-        // Whoever speaks something else than HTTP, as TLS, may wait for an answer without ever ending a line.
+        // A client that uses another protocol, such as TLS, may wait for a response without ever
+        // ending a line.
         let first = within_limits(input).iter().find(|byte| !is_break(byte));
         if first.is_some_and(|byte| !byte.is_ascii_graphic()) {
             return Err(MALFORMED);
@@ -322,7 +330,7 @@ impl Decoder {
 
 const MALFORMED: Refusal = refusal(400, "malformed-request", "this is no valid HTTP/1.1 request");
 
-/// Refuses what is wrong in the lines that are whole; a line that is not is judged when it has ended.
+/// Validates the complete lines of a head. An unfinished line is validated once it ends.
 #[cold]
 fn check_lines(input: &[u8]) -> Result<(), Refusal> {
     let input = within_limits(input);
@@ -338,11 +346,12 @@ fn check_lines(input: &[u8]) -> Result<(), Refusal> {
     }
 }
 
-/// How HTTP/2 begins (RFC 9113, 3.4).
+/// The HTTP/2 connection preface (RFC 9113, 3.4).
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Whether `input` is the beginning of HTTP/2: for the control plane when it is whole, to be waited for when it is not.
-/// The first three bytes of it begin another request as well, so they say nothing.
+/// Detects the HTTP/2 preface. Returns a hand-over to the control plane if it is complete, `Ok` if
+/// it is partial, and `None` otherwise. The first three bytes are inconclusive, because other
+/// requests can start with them.
 fn preface(input: &[u8]) -> Option<Result<(), Refusal>> {
     let len = input.len().min(PREFACE.len());
     if len < 4 || input.get(..len) != PREFACE.get(..len) {
@@ -359,9 +368,9 @@ const fn is_break(byte: &u8) -> bool {
     matches!(byte, b'\r' | b'\n')
 }
 
-/// The most bytes that a head can have that begins as `input` does, and what to say of one that has more.
+/// Returns the maximum length of a head that starts like `input`, and the error for exceeding it.
 fn limit(input: &[u8]) -> (usize, Refusal) {
-    // Empty lines before a request are none of it (RFC 9112, 2.2).
+    // Empty lines before a request are not part of it (RFC 9112, 2.2).
     let breaks = input.iter().take(FIELDS_LEN_MAX).take_while(|byte| is_break(byte)).count();
     let rest = input.get(breaks..).unwrap_or_default();
     let line_len_max = REQUEST_LINE_LEN_MAX.saturating_add(breaks);
@@ -374,12 +383,12 @@ fn limit(input: &[u8]) -> (usize, Refusal) {
     }
 }
 
-/// The part of `input` that is looked at.
+/// Returns the prefix of `input` that is within the length limits.
 fn within_limits(input: &[u8]) -> &[u8] {
     input.get(..limit(input).0).unwrap_or(input)
 }
 
-/// Refuses a head, whole or not, that is too long.
+/// Rejects a complete or partial head that is too long.
 fn check_len(head: &[u8]) -> Result<(), Refusal> {
     let (len_max, refusal) = limit(head);
     if head.len() > len_max { Err(refusal) } else { Ok(()) }
@@ -391,14 +400,14 @@ fn request<'a>(head: &httparse::Request<'_, 'a>, head_len: usize) -> Result<Requ
         Request { is_keep_alive: head.version == Some(1), head_len, ..Request::empty() };
     let late = fields(head, &mut request)?;
     request.is_keep_alive_told = request.is_keep_alive && head.version == Some(0);
-    // From here on the end of the request is known, so the connection survives a refusal.
+    // From here on the request's length is known, so the connection can stay open after an error.
     let used = head_len.saturating_add(request.body_len);
     target_of(head, target, late, &mut request)
         .map_err(|refusal| Refusal { used: Some(used), ..refusal })?;
     Ok(request)
 }
 
-/// Fields that are judged once it is known what is asked for.
+/// Headers that are validated only after the request target is parsed.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Late<'a> {
     /// `Ringhold-TTL`.
@@ -407,7 +416,7 @@ pub(super) struct Late<'a> {
     pub(super) lease: Option<&'a [u8]>,
 }
 
-/// Reads the header fields.
+/// Parses the header fields into `request`.
 fn fields<'a>(
     head: &httparse::Request<'_, 'a>,
     request: &mut Request<'a>,
@@ -456,7 +465,7 @@ fn fields<'a>(
             _ => {}
         }
     }
-    // `close` counts whatever is said beside it (RFC 9112, 9.3).
+    // `close` overrides any other connection option (RFC 9112, 9.3).
     request.is_keep_alive &= !is_last;
     if request.host.is_none() && head.version == Some(1) {
         return Err(refusal(400, "missing-host", "HTTP/1.1 requests have a Host field"));
@@ -475,8 +484,9 @@ fn fields<'a>(
     }
 }
 
-/// What becomes of a request with a `Transfer-Encoding` (RFC 9112, 6.1 and 6.3): the control plane reads `chunked`. What
-/// ends in another coding has no end that could be known; whatever else is beneath `chunked` is not undone here.
+/// Classifies a request with a `Transfer-Encoding` (RFC 9112, 6.1 and 6.3). Plain `chunked` goes to
+/// the control plane. If the last coding is not `chunked`, the body's length cannot be determined.
+/// Further codings beneath `chunked` are not supported.
 fn refusal_of_coding(coding: &[u8], version: Option<u8>) -> Refusal {
     let mut codings = coding.rsplit(|&byte| byte == b',').map(<[u8]>::trim_ascii);
     let is_chunked = |coding: &[u8]| coding.eq_ignore_ascii_case(b"chunked");
@@ -490,7 +500,7 @@ fn refusal_of_coding(coding: &[u8], version: Option<u8>) -> Refusal {
     if codings.next().is_none() { for_control(refusal) } else { refusal }
 }
 
-/// Adds a field to the list of those of its name before it (RFC 9110, 5.3).
+/// Appends a header value to earlier values of the same header (RFC 9110, 5.3).
 fn add_to_list<'a>(list: &mut Option<Cow<'a, [u8]>>, value: &'a [u8]) {
     *list = Some(match list.take() {
         None => Cow::Borrowed(value),
@@ -503,13 +513,13 @@ fn length_of(value: &[u8]) -> Result<usize, Refusal> {
     len.ok_or(refusal(400, "bad-content-length", "Content-Length is one decimal number"))
 }
 
-/// Whether a content type is that of HTML forms, which `curl --data` sends unasked.
+/// Returns whether a content type is that of HTML forms, which `curl --data` sends by default.
 fn is_form(value: &[u8]) -> bool {
     let essence = value.split(|&byte| byte == b';').next().unwrap_or_default();
     essence.trim_ascii().eq_ignore_ascii_case(b"application/x-www-form-urlencoded")
 }
 
-/// The seconds of `wait=` in a `Prefer` field (RFC 7240, 4.3).
+/// Returns the seconds of the `wait=` preference in a `Prefer` header (RFC 7240, 4.3).
 #[must_use]
 pub fn prefers_wait(value: &[u8]) -> Option<u64> {
     value.split(|&byte| matches!(byte, b',' | b';')).find_map(|preference| {
@@ -521,14 +531,14 @@ pub fn prefers_wait(value: &[u8]) -> Option<u64> {
     })
 }
 
-/// Reads the options of a `Connection` field; whether `close` is among them.
+/// Applies the options of a `Connection` header and returns whether `close` is among them.
 fn keep_alive(value: &[u8], request: &mut Request<'_>) -> bool {
     let mut options = value.split(|&byte| byte == b',').map(<[u8]>::trim_ascii);
     request.is_keep_alive |= options.clone().any(|it| it.eq_ignore_ascii_case(b"keep-alive"));
     options.any(|option| option.eq_ignore_ascii_case(b"close"))
 }
 
-/// Reads decimal digits, nothing else.
+/// Parses a number that consists only of decimal digits.
 pub(super) fn decimal(text: &[u8]) -> Option<u64> {
     let text = core::str::from_utf8(text).ok()?;
     if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -1,4 +1,4 @@
-//! Heads of answers and of requests, and what stands in answers.
+//! Encodes request and response heads and problem details, and matches entity tags.
 
 use alloc::format;
 use alloc::string::String;
@@ -6,14 +6,14 @@ use alloc::vec::Vec;
 
 use ringhold_types::slot::Slot;
 
-/// The head of an answer or a request, built field by field.
+/// Builder that writes a request or response head field by field.
 #[derive(Debug)]
 pub struct Head<'o> {
     out: &'o mut Vec<u8>,
 }
 
 impl<'o> Head<'o> {
-    /// Begins an answer with this status.
+    /// Starts a response with the given status.
     #[inline]
     pub fn new(out: &'o mut Vec<u8>, status: u16) -> Self {
         if status == 200 {
@@ -26,7 +26,7 @@ impl<'o> Head<'o> {
         Self { out }
     }
 
-    /// Begins a request; neither part has spaces or line breaks.
+    /// Starts a request. `method` and `target` must not contain spaces or line breaks.
     pub fn request(out: &'o mut Vec<u8>, method: &str, target: &str) -> Self {
         for part in [method, " ", target, " HTTP/1.1\r\n"] {
             out.extend_from_slice(part.as_bytes());
@@ -34,13 +34,13 @@ impl<'o> Head<'o> {
         Self { out }
     }
 
-    /// Goes on with the head that `out` ends with.
+    /// Continues the unfinished head at the end of `out`.
     #[inline]
     pub fn resume(out: &'o mut Vec<u8>) -> Self {
         Self { out }
     }
 
-    /// Adds a field; neither part has line breaks.
+    /// Adds a field. `name` and `value` must not contain line breaks.
     pub fn field(&mut self, name: &str, value: &[u8]) -> &mut Self {
         self.out.extend_from_slice(name.as_bytes());
         self.out.extend_from_slice(b": ");
@@ -49,19 +49,19 @@ impl<'o> Head<'o> {
         self
     }
 
-    /// Adds whole fields, each with its line break.
+    /// Adds preformatted fields, each ending in CRLF.
     pub fn fields(&mut self, fields: &[u8]) -> &mut Self {
         self.out.extend_from_slice(fields);
         self
     }
 
-    /// Adds a field whose value is a number.
+    /// Adds a field with a numeric value.
     pub fn number(&mut self, name: &str, value: u64) -> &mut Self {
         let mut buffer = itoa::Buffer::new();
         self.field(name, buffer.format(value).as_bytes())
     }
 
-    /// Adds the strong `ETag` of a version.
+    /// Adds a strong `ETag` for `version`.
     pub fn etag(&mut self, version: u64) -> &mut Self {
         let mut buffer = itoa::Buffer::new();
         self.out.extend_from_slice(b"etag: \"");
@@ -70,7 +70,7 @@ impl<'o> Head<'o> {
         self
     }
 
-    /// Ends the head; the body follows.
+    /// Writes the empty line that ends the head.
     pub fn end(&mut self) {
         self.out.extend_from_slice(b"\r\n");
     }
@@ -79,13 +79,14 @@ impl<'o> Head<'o> {
 /// How entity tags are compared (RFC 9110, 8.8.3.2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Comparison {
-    /// Weak tags match nothing: for `If-Match`.
+    /// Weak tags never match. Used for `If-Match`.
     Strong,
-    /// A weak tag matches as its strong one would: for `If-None-Match`.
+    /// A weak tag matches like the corresponding strong tag. Used for `If-None-Match`.
     Weak,
 }
 
-/// Whether an entity tag list (`If-Match`, `If-None-Match`) names a version; `*` names every one (RFC 9110, 13.1).
+/// Returns whether an entity tag list (`If-Match`, `If-None-Match`) matches `version`. `*` matches
+/// every version (RFC 9110, 13.1).
 #[must_use]
 pub fn names_version(list: &[u8], version: u64, comparison: Comparison) -> bool {
     let mut buffer = itoa::Buffer::new();
@@ -101,9 +102,11 @@ pub fn names_version(list: &[u8], version: u64, comparison: Comparison) -> bool 
     })
 }
 
-/// The body of a problem (RFC 9457, `application/problem+json`), told by `node` acting on the map of index `map`, of a key in
-/// `slot` if it is of one. No argument comes from a client, so nothing needs escaping but the node's name, of which only
-/// plain characters are kept.
+/// Builds a problem details body (RFC 9457, `application/problem+json`).
+///
+/// `node` is the responding node, `map` the index of its map, and `slot` the key's slot, if any.
+/// The arguments are not escaped, so they must not contain raw client input. The node's name is
+/// reduced to safe characters.
 #[must_use]
 pub fn problem(
     (status, code, detail): (u16, &str, &str),

@@ -1,8 +1,10 @@
-//! Reads that differ from the one before in nothing but their key, and answers in nothing but numbers.
+//! Fast paths for `GET` requests that differ from the previous one only in the key, and for
+//! responses that differ only in numbers.
 //!
-//! A client that keeps its connection sends the same head again and again: once one `GET` of a key was decoded and
-//! found plain, another with the same bytes around its key means the same. That is found out by comparing them, at a
-//! fifth of the cost of decoding. What a node answers repeats itself too, until the second of its `Date` is over.
+//! A keep-alive client sends the same head repeatedly. Once one `GET` has been decoded as a plain
+//! request, another with the same bytes around its key has the same meaning. Comparing those bytes
+//! costs a fifth as much as decoding them. A node's responses also repeat until their `Date`
+//! changes, once per second.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -11,36 +13,37 @@ use ringhold_types::limits::KEY_LEN_MAX;
 
 use super::response::{Framing, Head, length};
 
-/// What stands before the key.
+/// The bytes before the key.
 const PREFIX: &[u8; 13] = b"GET /v1/keys/";
-/// What surely stands behind it: there is no query.
+/// The bytes that must follow the key, which rules out a query.
 const VERSION: &[u8] = b" HTTP/1.1\r\n";
-/// The longest rest of a head that is kept, in bytes: it is memory of a connection.
+/// Maximum number of bytes cached after the key. This bounds the memory per connection.
 const TAIL_LEN_MAX: usize = 512;
 
-/// The bytes behind the key of a connection's last plain read.
+/// Caches the bytes after the key in a connection's last plain `GET`.
 #[derive(Clone, Debug, Default)]
 pub struct Repeat {
     tail: Vec<u8>,
 }
 
-/// A read that repeats the one before.
+/// A `GET` that matched the cached head.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Repeated {
-    /// Its key, as a range of the input.
+    /// The key, as a byte range of the input.
     pub key: Range<usize>,
-    /// The bytes of its head.
+    /// Length of the head in bytes.
     pub head_len: usize,
 }
 
 impl Repeat {
-    /// Before the first request.
+    /// Creates an empty cache.
     #[must_use]
     pub const fn new() -> Self {
         Self { tail: Vec::new() }
     }
 
-    /// Remembers `head`, that of a plain read without a body whose connection stays open, of the key in `key`.
+    /// Caches `head`, which must be a plain keep-alive `GET` without a body. `key` is the byte
+    /// range of its key.
     pub fn remember(&mut self, head: &[u8], key: &Range<usize>) {
         let tail = head.get(key.end..).unwrap_or_default();
         let is_kept = head.starts_with(PREFIX)
@@ -52,7 +55,7 @@ impl Repeat {
         }
     }
 
-    /// The request that `input` begins with, if it is whole and a repetition.
+    /// Decodes the request at the start of `input` if it is complete and matches the cached head.
     #[inline]
     #[must_use]
     pub fn decode(&self, input: &[u8]) -> Option<Repeated> {
@@ -69,28 +72,28 @@ impl Repeat {
     }
 }
 
-/// What stands before the numbers in which answers to reads differ, in their order: the body's length, the version, and the time that is left, twice. None
-/// but the first says how an answer is read.
+/// The bytes that precede the varying numbers of a `GET` response, in order: the body length, the
+/// version, and the remaining time to live (twice). Only the first affects framing.
 const MARKS: [&[u8]; 4] = [b"\r\ncontent-length: ", b"\r\netag: \"", b"max-age=", b"ttl="];
-/// The longest head of an answer that is kept, in bytes.
+/// Maximum length of a cached response head, in bytes.
 const KEPT_LEN_MAX: usize = 1024;
 
-/// A connection's last plain answer to a read.
+/// Caches the head of a connection's last plain `GET` response.
 #[derive(Clone, Debug, Default)]
 pub struct RepeatAnswer {
     head: Vec<u8>,
-    /// Where its numbers are; that of the length first.
+    /// Byte ranges of the varying numbers in `head`. The first is the body length.
     numbers: Vec<Range<usize>>,
 }
 
 impl RepeatAnswer {
-    /// Before the first answer.
+    /// Creates an empty cache.
     #[must_use]
     pub const fn new() -> Self {
         Self { head: Vec::new(), numbers: Vec::new() }
     }
 
-    /// Remembers `head`, if it is that of a value on a connection that stays.
+    /// Caches `head` if it belongs to a keep-alive response with a value.
     pub fn remember(&mut self, head: &Head<'_>) {
         let is_value = head.status == 200 && matches!(head.framing, Framing::Length(1..));
         if !is_value || !head.is_plain || head.bytes.len() > KEPT_LEN_MAX {
@@ -107,7 +110,7 @@ impl RepeatAnswer {
                     end = start.saturating_add(digits);
                     self.numbers.push(start..end);
                 }
-                // No node writes the length like that.
+                // The length is not in the form that nodes write, so do not cache.
                 None if self.numbers.is_empty() => return,
                 None => {}
             }
@@ -116,7 +119,8 @@ impl RepeatAnswer {
         self.head.extend_from_slice(head.bytes);
     }
 
-    /// How long the head is that `input` begins with, and its body, if it repeats the one that is remembered.
+    /// Returns the head and body lengths if the head at the start of `input` matches the cached
+    /// one.
     #[inline]
     #[must_use]
     pub fn decode(&self, input: &[u8]) -> Option<(usize, usize)> {
@@ -130,7 +134,7 @@ impl RepeatAnswer {
             (rest, end) = (behind, number.end);
         }
         let body = rest.strip_prefix(self.head.get(end..)?)?;
-        // An empty one may say that there is no value.
+        // An empty body may mean that there is no value, so leave it to the full decoder.
         (body_len > 0).then_some((input.len().saturating_sub(body.len()), body_len))
     }
 }
@@ -140,7 +144,8 @@ fn count_digits(bytes: &[u8]) -> usize {
     bytes.iter().take_while(|byte| byte.is_ascii_digit()).count()
 }
 
-/// Whether a byte of a path stands for itself and ends nothing (RFC 3986, section 3.3: `pchar` but for `%`).
+/// Returns whether a path byte is a literal that ends nothing (RFC 3986, section 3.3: `pchar`
+/// except `%`).
 #[inline]
 const fn is_plain(byte: u8) -> bool {
     byte.is_ascii_alphanumeric()

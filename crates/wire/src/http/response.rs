@@ -1,9 +1,10 @@
-//! Responses of HTTP/1.1, as clients read them, parsed by `httparse`.
+//! Client-side decoder for HTTP/1.1 responses, using `httparse`.
 //!
-//! [`Decoder`] finds the head, [`Body`] takes the bytes behind it apart: so many as `Content-Length` says, chunks, or
-//! all until the connection closes (RFC 9112, 6.3). Both give the same result however the bytes were split: an error
-//! of the head is told when its end has come, and nothing beyond a limit is looked at. What leaves the end of a
-//! response in doubt is an error (RFC 9112, 11.2). Left out: trailers are skipped; obsolete line folding is refused.
+//! [`Decoder`] parses the head. [`Body`] then decodes the body, which is delimited by
+//! `Content-Length`, by chunked encoding or by the end of the connection (RFC 9112, 6.3). Neither
+//! result depends on how the input is split: an invalid head is reported once its end has arrived,
+//! and bytes beyond a limit are never examined. Ambiguous framing is an error (RFC 9112, 11.2).
+//! Trailers are skipped, and obsolete line folding is rejected.
 
 #[cfg(test)]
 mod tests;
@@ -11,59 +12,59 @@ mod tests;
 use core::fmt;
 use core::mem::MaybeUninit;
 
-/// The longest head, in bytes.
+/// Maximum length of a head, in bytes.
 pub const HEAD_LEN_MAX: usize = 64 * 1024;
-/// The most header fields.
+/// Maximum number of header fields.
 pub const FIELDS_MAX: usize = 64;
-/// The longest line before a chunk, in bytes: its length and extensions.
+/// Maximum length of a chunk size line including its extensions, in bytes.
 pub const CHUNK_LINE_LEN_MAX: usize = 1024;
-/// The most bytes of trailers.
+/// Maximum total size of the trailers, in bytes.
 pub const TRAILERS_LEN_MAX: usize = 16 * 1024;
-/// How every response begins that is read here.
+/// The prefix of every supported response.
 const START: &[u8] = b"HTTP/1.";
 
-/// What the request was, as far as it says how the response ends.
+/// The request's method, as far as it affects response framing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// `HEAD`: no body comes, whatever the fields say.
+    /// `HEAD`: the response has no body, regardless of its headers.
     Head,
     /// Any other method.
     Other,
 }
 
-/// How the end of a body is found.
+/// How a response body is delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// It has so many bytes.
+    /// A fixed number of bytes.
     Length(usize),
-    /// It comes in chunks.
+    /// Chunked transfer encoding.
     Chunked,
-    /// It ends with the connection.
+    /// The body ends when the connection closes.
     UntilClose,
 }
 
 /// The head of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Head<'a> {
-    /// Status code. 100 to 199: another head follows for the same request.
+    /// Status code. After a 1xx status, another head follows for the same request.
     pub status: u16,
-    /// How its body ends.
+    /// How the body is delimited.
     pub framing: Framing,
     /// Whether the connection stays open after the body.
     pub is_keep_alive: bool,
-    /// Whether one `Content-Length` says all of that.
+    /// Whether a single `Content-Length` header determines both framing and keep-alive.
     pub is_plain: bool,
-    /// All its bytes; the body follows them.
+    /// The raw bytes of the head. The body follows them.
     pub bytes: &'a [u8],
 }
 
 impl<'a> Head<'a> {
-    /// Tells `visit` the name and value of each field. Parses the head again.
+    /// Parses the head again and calls `visit` with the name and value of each field.
     ///
     /// # Errors
     ///
-    /// [`ResponseError::Malformed`] when a field that says nothing of the end has characters that none may have; then
-    /// nothing is visited.
+    /// [`ResponseError::Malformed`] if a field that is irrelevant to framing contains invalid
+    /// characters. No field is visited in that case.
     pub fn fields(&self, mut visit: impl FnMut(&'a str, &'a [u8])) -> Result<(), ResponseError> {
         let mut fields = [const { MaybeUninit::uninit() }; FIELDS_MAX];
         let mut head = httparse::Response::new(&mut []);
@@ -74,7 +75,8 @@ impl<'a> Head<'a> {
         Ok(())
     }
 
-    /// The value of the last field of this name, in any case. Looks at the lines behind it, and at it.
+    /// Returns the value of the last field with this name, ignoring case. Searches backward from
+    /// the end of the head.
     #[must_use]
     pub fn field(&self, name: &str) -> Option<&'a [u8]> {
         let mut rest = self.bytes;
@@ -92,10 +94,10 @@ impl<'a> Head<'a> {
     }
 }
 
-/// Why a connection cannot go on: the server's mistake.
+/// A protocol violation by the server. The connection cannot be used further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResponseError {
-    /// It does not begin as a response of HTTP/1.
+    /// The input does not start like an HTTP/1 response.
     NotHttp,
     /// The head is malformed.
     Malformed,
@@ -103,15 +105,15 @@ pub enum ResponseError {
     TooManyFields,
     /// The head does not end within [`HEAD_LEN_MAX`] bytes.
     HeadTooLong,
-    /// `Content-Length` is no number, or says two different ones.
+    /// `Content-Length` is not a number, or has conflicting values.
     BadLength,
-    /// Both `Content-Length` and `Transfer-Encoding`.
+    /// Both `Content-Length` and `Transfer-Encoding` are present.
     TwoLengths,
     /// A transfer encoding other than `chunked`.
     UnknownEncoding,
-    /// A chunk does not begin with its length, or does not end where it says.
+    /// A chunk has an invalid size line or does not match its size.
     BadChunk,
-    /// Trailers of more than [`TRAILERS_LEN_MAX`] bytes.
+    /// The trailers exceed [`TRAILERS_LEN_MAX`] bytes.
     TrailersTooLong,
 }
 
@@ -133,26 +135,26 @@ impl fmt::Display for ResponseError {
 
 impl core::error::Error for ResponseError {}
 
-/// The search for the end of a head that has not come whole.
+/// Incremental decoder for response heads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Decoder {
-    /// The bytes in which the head does not end.
+    /// Number of bytes already searched without finding the end of the head.
     seen: usize,
 }
 
 impl Decoder {
-    /// A decoder before the first byte.
+    /// Creates a decoder for a new connection.
     #[must_use]
     pub const fn new() -> Self {
         Self { seen: 0 }
     }
 
-    /// Decodes the head that `input` begins with; `None` while it is not whole. After `None` the same bytes and more
-    /// must be handed in.
+    /// Decodes the head at the start of `input`. Returns `None` if it is incomplete; the next call
+    /// must then pass the same bytes followed by more.
     ///
     /// # Errors
     ///
-    /// [`ResponseError`]: the connection is of no more use.
+    /// [`ResponseError`] if the response is invalid. The connection must be closed.
     #[inline]
     pub fn decode<'a>(
         &mut self,
@@ -170,7 +172,7 @@ impl Decoder {
         self.judged(window, asked)
     }
 
-    /// Has `httparse` judge what is not whole, or not the usual head.
+    /// Slow path: parses an incomplete or uncommon head with `httparse`.
     fn judged<'a>(
         &mut self,
         window: &'a [u8],
@@ -195,7 +197,7 @@ impl Decoder {
         }
     }
 
-    /// Waits for more of a head that is not whole, unless it cannot become one.
+    /// Handles an incomplete head. Fails if it cannot become valid.
     #[cold]
     fn wait<T>(&mut self, window: &[u8]) -> Result<Option<T>, ResponseError> {
         let len = window.len().min(START.len());
@@ -221,7 +223,7 @@ fn parse<'h, 'a>(
     httparse::ParserConfig::default().parse_response_with_uninit_headers(head, bytes, fields)
 }
 
-/// Whether an empty line ends in `window` behind its first `seen` bytes.
+/// Returns whether an empty line ends in `window` after the first `seen` bytes.
 fn has_end(window: &[u8], seen: usize) -> bool {
     let tail = window.get(seen.saturating_sub(2)..).unwrap_or_default();
     memchr::memchr_iter(b'\n', tail).any(|at| {
@@ -229,9 +231,9 @@ fn has_end(window: &[u8], seen: usize) -> bool {
     })
 }
 
-/// The usual head of an answer on a connection that stays: `HTTP/1.1`, one `Content-Length`, neither `Connection` nor
-/// `Transfer-Encoding`. Other fields are passed over without a look at their characters, which takes a third of the
-/// time of judging them all. `None`: it is not whole, or anything else.
+/// Fast path for the common head: `HTTP/1.1` with one `Content-Length` and neither `Connection` nor
+/// `Transfer-Encoding`. Other fields are skipped without validation, which takes a third of the
+/// time of a full parse. Returns `None` for an incomplete head or any other kind.
 #[inline]
 fn usual(window: &[u8], asked: Asked) -> Option<Head<'_>> {
     let [b'H', b'T', b'T', b'P', b'/', b'1', b'.', b'1', b' ', digits @ ..] = window else {
@@ -267,7 +269,7 @@ fn usual(window: &[u8], asked: Asked) -> Option<Head<'_>> {
                     bytes,
                 });
             }
-            // The ninth byte tells it from `Content-Type`.
+            // The ninth byte distinguishes it from `Content-Type`.
             Some(b'c' | b'C')
                 if matches!(line.get(8), Some(b'l' | b'L')) && is(b"content-length") =>
             {
@@ -286,7 +288,7 @@ fn usual(window: &[u8], asked: Asked) -> Option<Head<'_>> {
     None
 }
 
-/// The number that is all of `digits`; `None` also when it is very long.
+/// Parses `digits` as a decimal length. Returns `None` if it is invalid or has more than 15 digits.
 pub(super) fn length(digits: &[u8]) -> Option<usize> {
     if digits.is_empty() || digits.len() > 15 {
         return None;
@@ -298,7 +300,7 @@ pub(super) fn length(digits: &[u8]) -> Option<usize> {
     })
 }
 
-/// What the parsed head says.
+/// Determines framing and keep-alive from a parsed head.
 fn of<'a>(
     head: &httparse::Response<'_, 'a>,
     bytes: &'a [u8],
@@ -349,18 +351,18 @@ fn of<'a>(
     Ok(Head { status, framing, is_keep_alive, is_plain: false, bytes })
 }
 
-/// Some bytes of a body.
+/// A decoded piece of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece<'a> {
-    /// Content; may be empty.
+    /// Body content, possibly empty.
     pub content: &'a [u8],
-    /// The bytes that were taken from the input, those around the content included. 0, when more must come first.
+    /// Number of input bytes consumed, including framing. 0 if more input is needed.
     pub used: usize,
     /// Whether the body ends here.
     pub is_last: bool,
 }
 
-/// Where a body's decoder stands.
+/// State of the body decoder.
 ///
 /// ```text
 /// Length ──► End
@@ -369,30 +371,30 @@ pub struct Piece<'a> {
 /// ```
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
-    /// So many bytes are to come.
+    /// Number of body bytes remaining.
     Length(usize),
-    /// All until the connection closes.
+    /// Reading until the connection closes.
     UntilClose,
-    /// The line before a chunk.
+    /// Expecting a chunk size line.
     ChunkLine,
-    /// So many bytes of a chunk are to come.
+    /// Number of bytes remaining in the chunk.
     Chunk(usize),
-    /// The line break behind a chunk.
+    /// Expecting the CRLF after a chunk.
     ChunkEnd,
-    /// Trailers, of which so many bytes came.
+    /// Reading trailers, with the number of bytes read so far.
     Trailers(usize),
-    /// The body is whole.
+    /// The body is complete.
     End,
 }
 
-/// Takes a body apart.
+/// Incremental decoder for a response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Body {
     state: State,
 }
 
 impl Body {
-    /// Before a body's first byte.
+    /// Creates a decoder for a body with the given framing.
     #[must_use]
     pub const fn new(framing: Framing) -> Self {
         let state = match framing {
@@ -404,18 +406,18 @@ impl Body {
         Self { state }
     }
 
-    /// Whether the body is whole when the connection closes here.
+    /// Returns whether the body would be complete if the connection closed now.
     #[must_use]
     pub const fn may_close(&self) -> bool {
         matches!(self.state, State::End | State::UntilClose)
     }
 
-    /// Takes what it can from the front of `input`, at most up to the end of one chunk's content. What was used must not
-    /// be handed in again.
+    /// Decodes as much of `input` as possible, up to the end of one chunk's content. Consumed bytes
+    /// must not be passed again.
     ///
     /// # Errors
     ///
-    /// [`ResponseError`]: the connection is of no more use.
+    /// [`ResponseError`] if the body is invalid. The connection must be closed.
     pub fn decode<'a>(&mut self, input: &'a [u8]) -> Result<Piece<'a>, ResponseError> {
         let mut used = 0usize;
         loop {
@@ -444,7 +446,7 @@ impl Body {
         }
     }
 
-    /// Content at the front of `rest`.
+    /// Consumes and returns the content at the start of `rest`.
     fn content<'a>(&mut self, rest: &'a [u8]) -> &'a [u8] {
         let (missing, after) = match self.state {
             State::Length(missing) => (missing, State::End),
@@ -462,7 +464,7 @@ impl Body {
         content
     }
 
-    /// The line before a chunk; how many bytes it is.
+    /// Parses a chunk size line and returns its length, or `None` if it is incomplete.
     fn chunk_line(&mut self, rest: &[u8]) -> Result<Option<usize>, ResponseError> {
         let window = rest.get(..CHUNK_LINE_LEN_MAX).unwrap_or(rest);
         match httparse::parse_chunk_size(window) {
@@ -476,7 +478,8 @@ impl Body {
         }
     }
 
-    /// A line of the trailers, of which `before` bytes came already; how many bytes it is.
+    /// Skips one trailer line and returns its length, or `None` if it is incomplete. `before` is
+    /// the number of trailer bytes already read.
     fn trailer(&mut self, rest: &[u8], before: usize) -> Result<Option<usize>, ResponseError> {
         let left = TRAILERS_LEN_MAX.saturating_sub(before);
         let window = rest.get(..left).unwrap_or(rest);

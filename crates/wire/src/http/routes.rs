@@ -1,5 +1,5 @@
-//! The paths of the HTTP API and what each answers to: the one table that the workers' fast path, the control plane and
-//! the description at `/openapi.json` share.
+//! The route table of the HTTP API, shared by the workers' fast path, the control plane and
+//! `/openapi.json`.
 
 mod cluster;
 
@@ -8,69 +8,70 @@ use alloc::string::String;
 
 use super::target::CONSISTENCIES;
 
-/// What a path names.
+/// The resource that a path identifies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Resource<'p> {
-    /// One key.
+    /// A single key.
     Key {
-        /// The name of its namespace; `None`: `default`.
+        /// The namespace name, or `None` for `default`.
         namespace: Option<&'p str>,
-        /// The key, percent-encoded; for `POST` with a verb behind a colon.
+        /// The percent-encoded key. For `POST`, it is followed by a colon and a verb.
         key: &'p str,
     },
     /// The keys of a namespace.
     Keys {
-        /// The name of the namespace; `None`: `default`.
+        /// The namespace name, or `None` for `default`.
         namespace: Option<&'p str>,
     },
-    /// Many operations in one request.
+    /// A batch of operations.
     Batch,
     /// All namespaces.
     Namespaces,
-    /// The namespace of this name.
+    /// The namespace with this name.
     Namespace(&'p str),
-    /// The cluster as this node knows it.
+    /// This node's view of the cluster.
     Cluster,
-    /// A cluster without a majority of its voters.
+    /// Forced takeover after the loss of a quorum.
     ForceTakeover,
     /// The nodes of the cluster.
     ClusterNodes,
-    /// The node of this number or name.
+    /// The node with this id or name.
     ClusterNode(&'p str),
-    /// What happens in the cluster.
+    /// The cluster event stream.
     Events,
-    /// The plan of placement.
+    /// The slot migration plan.
     Rebalance,
-    /// What moves load; the part of it that follows in the path: `log`, `plan`, `why` or nothing.
+    /// The load balancer, with the last path segment: `log`, `plan`, `why` or empty.
     Balancer(&'p str),
-    /// What requests cost.
+    /// Load statistics.
     Load {
-        /// By key, of those that are asked for most, and not by slot.
+        /// Whether to report hot keys instead of slots.
         is_by_key: bool,
     },
-    /// Where a key is, percent-encoded.
+    /// The location of a percent-encoded key.
     Locate(&'p str),
-    /// All operations that go on or ended lately.
+    /// All running and recent operations.
     Operations,
-    /// The operation of this number.
+    /// The operation with this id.
     Operation(&'p str),
     /// This node.
     Node,
-    /// What was changed lately.
+    /// Recent invalidations, for near caches.
     Changes,
-    /// Whether the process lives.
+    /// The liveness check.
     Live,
-    /// Whether the node serves.
+    /// The readiness check.
     Ready,
     /// The metrics.
     Metrics,
-    /// The description of this interface.
+    /// The `OpenAPI` document.
     OpenApi,
-    /// The page for people.
+    /// The HTML landing page.
     Front,
 }
 
-/// What `path` names; `None`: nothing is served there. A key has no `/` in it: that is `%2F`.
+/// Maps `path` to a resource, or returns `None` if no route matches. A `/` in a key must be encoded
+/// as `%2F`.
 #[must_use]
 pub fn resource(path: &str) -> Option<Resource<'_>> {
     if let Some(key) = path.strip_prefix("/v1/keys/") {
@@ -122,7 +123,8 @@ pub fn resource(path: &str) -> Option<Resource<'_>> {
     }
 }
 
-/// The name that a segment of a path stands for; what is no UTF-8 names nothing that exists.
+/// Percent-decodes a name in a path. Returns the segment unchanged if it does not decode to UTF-8;
+/// it then matches no existing name.
 #[must_use]
 pub fn name_of(segment: &str) -> Cow<'_, str> {
     match super::target::percent_decoded(segment.as_bytes()) {
@@ -136,81 +138,81 @@ pub fn name_of(segment: &str) -> Cow<'_, str> {
 /// The kind of value that a parameter takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// `250ms`, `30s`, `5m`, `2h`, `7d`; a bare number is seconds.
+    /// A duration such as `250ms`, `30s`, `5m`, `2h` or `7d`. A bare number means seconds.
     Duration,
     /// A signed 64-bit integer.
     Integer,
     /// `true` or `false`.
     Boolean,
-    /// One of these words.
+    /// One of the given values.
     Word(&'static [&'static str]),
-    /// Text.
+    /// Any string.
     Text,
 }
 
-/// Where a parameter stands.
+/// The location of a parameter in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// In the path, between slashes.
+    /// A path segment.
     Path,
-    /// In the query.
+    /// The query string.
     Query,
-    /// In a header field.
+    /// A header.
     Field,
 }
 
 /// A parameter of a route.
 #[derive(Clone, Copy, Debug)]
 pub struct Parameter {
-    /// Its name.
+    /// The parameter's name.
     pub name: &'static str,
-    /// Where it stands.
+    /// The parameter's location in the request.
     pub place: Place,
-    /// What it takes.
+    /// The type of the value.
     pub kind: Kind,
-    /// What it does, in one sentence.
+    /// A one-sentence description.
     pub about: &'static str,
 }
 
-/// What a request or an answer has for its body.
+/// The type of a request or response body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// Nothing.
+    /// No body.
     None,
-    /// The bytes of a value, of any content type.
+    /// A cached value, with any content type.
     Value,
-    /// Bytes, in a form of their own.
+    /// Binary data in a route-specific format.
     Bytes,
     /// Plain text.
     Text,
-    /// A page.
+    /// An HTML page.
     Html,
-    /// Metrics.
+    /// `OpenMetrics` text.
     Metrics,
-    /// Events, one after another.
+    /// A stream of server-sent events.
     Events,
-    /// JSON; the name of its schema.
+    /// JSON, with the name of its schema.
     Json(&'static str),
 }
 
-/// One method of one path.
+/// An API operation: one method on one path.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
-    /// The path below `/`, with names in braces.
+    /// The path template, with parameter names in braces.
     pub path: &'static str,
-    /// The method.
+    /// The HTTP method, in lowercase.
     pub method: &'static str,
-    /// A name for generated clients.
+    /// The operation id, used by generated clients.
     pub id: &'static str,
-    /// What it does, in one sentence.
+    /// A one-sentence summary.
     pub about: &'static str,
-    /// What it can be told.
+    /// The accepted parameters.
     pub parameters: &'static [Parameter],
-    /// What it is sent.
+    /// The request body.
     pub takes: Body,
-    /// What it answers when it succeeds: status, what that says, the body.
+    /// The successful responses: status, description and body.
     pub answers: &'static [(u16, &'static str, Body)],
-    /// The statuses of its problems, beside 400, 401, 403 and 408, which every route has.
+    /// Error statuses in addition to 400, 401, 403 and 408, which apply to every route.
     pub problems: &'static [u16],
 }
 
@@ -510,7 +512,8 @@ const KEYS_ROUTES: [Route; 2] = keys_routes!("/v1/keys", "",);
 const NAMESPACE_KEY_ROUTES: [Route; 9] = key_routes!("/v1/ns/{ns}/keys/{key}", "Of", NAMESPACE);
 const NAMESPACE_KEYS_ROUTES: [Route; 2] = keys_routes!("/v1/ns/{ns}/keys", "Of", NAMESPACE);
 
-/// The routes of a path, one for each method; of a key, those without a verb.
+/// Returns the routes that match `path`, one per method. For a key, only routes without a verb are
+/// returned.
 pub fn of(path: &str) -> impl Iterator<Item = &'static Route> {
     let is_of = |template: &str| {
         let (mut named, mut given) = (template.split('/'), path.split('/'));
@@ -522,7 +525,7 @@ pub fn of(path: &str) -> impl Iterator<Item = &'static Route> {
     all().filter(move |route| is_of(route.path))
 }
 
-/// All routes but that of the description itself.
+/// Returns all routes except `/openapi.json`.
 pub fn all() -> impl Iterator<Item = &'static Route> {
     KEY_ROUTES
         .iter()

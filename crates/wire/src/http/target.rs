@@ -1,4 +1,4 @@
-//! What the first line of a request says: the key, what is done with it, and how.
+//! Parses a request line into the key, the operation and its parameters.
 
 use alloc::borrow::Cow;
 use alloc::vec::Vec;
@@ -10,18 +10,18 @@ use ringhold_types::limits::{DATABASES, KEY_LEN_MAX};
 use super::decode::{Late, Method, Refusal, Request, decimal, for_control, refusal};
 use super::routes::{Resource, resource};
 
-/// The longest time to live, ten years: what is meant to stay longer has none.
+/// Maximum time to live, ten years. An entry that should live longer is stored without one.
 pub const TTL_MAX: Duration = Duration::from_secs(10 * 366 * 24 * 60 * 60);
-/// How long a fill lease holds when nothing is said.
+/// Default duration of a fill lease.
 pub(super) const FILL_WITHIN_DEFAULT: Duration = Duration::from_secs(5);
-/// The longest time that a fill lease can be asked for.
+/// Maximum duration of a fill lease.
 pub(super) const FILL_WITHIN_MAX: Duration = Duration::from_secs(300);
-/// What `consistency=` of a read can be; the first is meant when nothing is said.
+/// Valid values of `consistency=` on a read. The first is the default.
 pub(super) const CONSISTENCIES: &[&str] = &["linearizable", "eventual"];
-/// What a key answers to, for 405.
+/// The `Allow` header of a 405 response for a key.
 const ALLOWED: &str = "GET, HEAD, PUT, DELETE, POST";
 
-/// Reads method, path and query.
+/// Parses the method, path and query into `request`.
 pub(super) fn target_of<'a>(
     head: &httparse::Request<'_, 'a>,
     target: &'a str,
@@ -37,7 +37,8 @@ pub(super) fn target_of<'a>(
         "PUT" => Method::Put,
         "DELETE" => Method::Delete,
         "POST" => {
-            // Only a POST has a verb: a key may end in ":touch", and a colon of the key before a verb needs no escape.
+            // Only a POST has a verb, so a key may end in ":touch" for other methods. The verb
+            // follows the last colon, so colons in the key need no escaping.
             let (before, verb) = key.rsplit_once(':').unwrap_or((key, ""));
             key = before;
             verb_of(verb)?
@@ -78,7 +79,7 @@ pub(super) fn target_of<'a>(
     }
 }
 
-/// The key of a path, still encoded; notes its namespace.
+/// Returns the still-encoded key of a path and records its namespace in `request`.
 fn route<'a>(path: &'a str, request: &mut Request<'a>) -> Result<&'a str, Refusal> {
     let Some(Resource::Key { namespace, key }) = resource(path) else {
         return Err(for_control(refusal(
@@ -96,7 +97,7 @@ fn route<'a>(path: &'a str, request: &mut Request<'a>) -> Result<&'a str, Refusa
     Ok(key)
 }
 
-/// The namespace of this name among those that are always there.
+/// Returns the id of a built-in namespace: `default` or a numbered database such as `db1`.
 #[must_use]
 pub fn database(name: &str) -> Option<NamespaceId> {
     if name == "default" {
@@ -122,7 +123,7 @@ fn verb_of(verb: &str) -> Result<Method, Refusal> {
     }
 }
 
-/// Reads the query; each parameter at most once, and only where it means something.
+/// Parses the query. Rejects duplicate parameters and those that do not apply to the operation.
 fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
     let method = request.method;
     let is_read = matches!(method, Method::Get | Method::Head);
@@ -169,7 +170,7 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
                 request.is_strict = value == "true";
                 16
             }
-            // The one copy of a node alone is the latest one, whatever would do.
+            // Validated but ignored: a linearizable read satisfies either level.
             "consistency" if is_read && CONSISTENCIES.contains(&value) => 64,
             _ => return Err(refusal(400, "unknown-parameter", known_parameters(method))),
         };
@@ -206,7 +207,7 @@ fn ttl_of(text: &[u8]) -> Result<Duration, Refusal> {
     ))
 }
 
-/// Reads a duration: a number and `ms`, `s`, `m`, `h` or `d`; seconds when there is no unit.
+/// Parses a duration: a number followed by `ms`, `s`, `m`, `h` or `d`. A bare number means seconds.
 #[must_use]
 pub fn duration(text: &[u8]) -> Option<Duration> {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
@@ -223,7 +224,7 @@ pub fn duration(text: &[u8]) -> Option<Duration> {
     number.checked_mul(millis).map(Duration::from_millis)
 }
 
-/// Undoes percent-encoding; borrowed when there is none.
+/// Percent-decodes `text`, borrowing it if it has no escapes. Returns `None` for an invalid escape.
 pub(super) fn percent_decoded(text: &[u8]) -> Option<Cow<'_, [u8]>> {
     if memchr::memchr(b'%', text).is_none() {
         return Some(Cow::Borrowed(text));

@@ -1,4 +1,4 @@
-//! Facts about HTTP.
+//! Tests of the HTTP request decoder and the encoder.
 
 extern crate std;
 
@@ -18,7 +18,7 @@ use super::decode::{
 use super::encode::{Comparison, Head, names_version, problem};
 use super::prefix_cache::{Repeat, Repeated};
 
-/// Decodes `head`, whole and byte by byte; both must say the same.
+/// Decodes `head` at once and byte by byte, and checks that the results agree.
 fn check<R: PartialEq + core::fmt::Debug>(
     head: &str,
     look: impl Fn(super::decode::Request<'_>) -> R,
@@ -250,7 +250,7 @@ fn a_head_and_its_refusal_are_the_same_however_it_is_split() {
     let (mut served, mut codes) = (0, BTreeSet::new());
     for _ in 0..5_000 {
         let count = 1 + prng.below(8);
-        // Often what begins a good request, so that not all end with their first line.
+        // Often start with a valid request, so that not all inputs fail on their first line.
         let first = if prng.below(2) == 0 { "GET /v1/keys/k HTTP/1.1\r\nHost: x\r\n" } else { "" };
         let rest =
             (0..count).map(|_| parts[usize::try_from(prng.below(parts.len() as u64)).unwrap()]);

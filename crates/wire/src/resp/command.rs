@@ -1,22 +1,22 @@
-//! Commands to servers, as clients write them.
+//! Client-side encoding of commands.
 
 use alloc::vec::Vec;
 
 use super::Protocol;
 use super::encode::Encoder;
 
-/// A word of a command.
+/// An argument of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Word<'a> {
-    /// These bytes.
+    /// A byte string.
     Bytes(&'a [u8]),
-    /// A number, in decimal digits.
+    /// An integer, encoded in decimal.
     Number(i64),
 }
 
-/// Appends a command: its name, then its arguments.
+/// Appends a command to `out`. `words` holds the name followed by the arguments.
 pub fn command(out: &mut Vec<u8>, words: &[&[u8]]) {
-    // A command is an array of bulk strings in either version.
+    // A command is an array of bulk strings in both protocol versions.
     let mut encoder = Encoder::new(out, Protocol::Two);
     encoder.array(words.len());
     for word in words {
@@ -24,7 +24,7 @@ pub fn command(out: &mut Vec<u8>, words: &[&[u8]]) {
     }
 }
 
-/// As [`command`], with numbers among the words.
+/// Like [`command`], but also accepts integer arguments.
 pub fn command_of(out: &mut Vec<u8>, words: &[Word<'_>]) {
     let mut encoder = Encoder::new(out, Protocol::Two);
     encoder.array(words.len());

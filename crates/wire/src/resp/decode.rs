@@ -1,79 +1,82 @@
-//! Commands of clients: arrays of bulk strings, and inline commands.
+//! Decodes client commands: arrays of bulk strings, and inline commands.
 //!
-//! The decoder is handed all bytes of a connection that no command has consumed, and puts the arguments into a
-//! vector of the caller as ranges of those bytes; it copies nothing and allocates nothing. Of an incomplete
-//! command it remembers where it stopped, so a command that arrives a byte at a time is read once in all.
-//! The texts of the errors are those of Redis 7.2 (`networking.c`), which clients match on.
+//! The decoder takes the unconsumed bytes of a connection and appends the arguments to a
+//! caller-supplied vector as ranges of those bytes. A complete command needs no copy or allocation.
+//! For an incomplete command the decoder remembers its position, so a command that arrives byte by
+//! byte is still parsed only once. The error texts are those of Redis 7.2 (`networking.c`), because
+//! clients match on them.
 
 use alloc::vec::Vec;
 use core::fmt;
 use core::ops::Range;
 
-/// The most arguments of one command, as in Redis.
+/// Maximum number of arguments in a command, as in Redis.
 pub const ARGS_MAX: usize = 1024 * 1024;
-/// The longest inline command, in bytes, as in Redis.
+/// Maximum length of an inline command in bytes, as in Redis.
 pub const LINE_LEN_MAX: usize = 64 * 1024;
-/// The longest line that gives a length, in bytes. Redis waits for up to 64 KiB; no number is so long, and a shorter
-/// bound spares looking through them again with every piece that arrives.
+/// Maximum length of a length or count line, in bytes. Redis allows 64 KiB, but no valid number is
+/// that long, and the lower limit avoids rescanning a long line each time more input arrives.
 pub const LENGTH_LINE_LEN_MAX: usize = 64;
-/// The most arguments of a command of a client that has not authenticated, as in Redis.
+/// Maximum number of arguments from an unauthenticated client, as in Redis.
 pub const ARGS_MAX_UNAUTHENTICATED: usize = 10;
-/// The longest argument of a client that has not authenticated, in bytes, as in Redis.
+/// Maximum argument length from an unauthenticated client in bytes, as in Redis.
 pub const ARG_LEN_MAX_UNAUTHENTICATED: usize = 16 * 1024;
 
-/// What a connection may send at present.
+/// The limits that currently apply to a connection's commands.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// The most arguments of one command.
+    /// Maximum number of arguments in a command.
     pub args_max: usize,
-    /// The longest argument, in bytes.
+    /// Maximum length of an argument, in bytes.
     pub arg_len_max: usize,
 }
 
-/// What the bytes begin with.
+/// The result of decoding the start of the input.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decoded {
-    /// A whole command of this many bytes; its arguments were appended. No argument: nothing to execute (an empty
-    /// line, an empty array).
+    /// A complete command, whose arguments were appended. If there are none (an empty line or
+    /// array), there is nothing to execute.
     Command {
-        /// The bytes that it takes.
+        /// Number of bytes consumed.
         used: usize,
     },
-    /// An inline command: its words are in this line ([`words`](super::inline::words)).
+    /// An inline command. Split its line with [`inline::words`](super::inline::words).
     Inline {
-        /// The line without its break, as a range of the input.
+        /// The line without its line feed, as a range of the input.
         line: Range<usize>,
-        /// The bytes that it takes.
+        /// Number of bytes consumed.
         used: usize,
     },
-    /// Part of a command.
+    /// More input is needed.
     Incomplete,
 }
 
-/// Why a connection cannot go on: the sender's mistake. The text is what Redis answers before it closes.
+/// A protocol violation by the client. The text is the error that Redis sends before closing the
+/// connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DecodeError {
-    /// The number of arguments is no number, or more than the limit.
+    /// The argument count is not a number or exceeds the limit.
     BadArgCount,
-    /// The number of arguments is over what a client may send before it has authenticated.
+    /// The argument count exceeds the limit for unauthenticated clients.
     UnauthenticatedArgCount,
-    /// The length of an argument is over what a client may send before it has authenticated.
+    /// An argument's length exceeds the limit for unauthenticated clients.
     UnauthenticatedArgLen,
-    /// An argument does not begin with `$` but with this byte.
+    /// An argument starts with this byte instead of `$`.
     ExpectedBulk(u8),
-    /// The length of an argument is no number, negative, or more than the limit.
+    /// An argument's length is not a number, is negative or exceeds the limit.
     BadArgLen,
-    /// A line with a length does not end.
+    /// An argument's length line is too long.
     LengthTooLong,
-    /// The number of arguments does not end.
+    /// The argument count line is too long.
     CountTooLong,
-    /// An inline command does not end.
+    /// An inline command is too long.
     InlineTooLong,
-    /// Quotes of an inline command are not closed, or are followed by something.
+    /// A quote in an inline command is not closed, or a closing quote is not followed by
+    /// whitespace.
     UnbalancedQuotes,
-    /// A command does not end within the bytes that the receiver keeps for one.
+    /// A command exceeds the receiver's buffer limit for one command.
     CommandTooLong,
-    /// A line that begins as one of HTTP: a web page makes its browser talk to us.
+    /// A line looks like HTTP, which may be a cross-protocol request from a web page.
     CrossProtocol,
 }
 
@@ -98,46 +101,46 @@ impl fmt::Display for DecodeError {
 
 impl core::error::Error for DecodeError {}
 
-/// The argument that an incomplete command waits for.
+/// The argument that an incomplete command is waiting for.
 #[derive(Clone, Copy, Debug)]
 pub struct Awaited<'a> {
-    /// The arguments before it, as ranges of the input.
+    /// The preceding arguments, as ranges of the input.
     pub args: &'a [Range<usize>],
-    /// Where the line with its length begins.
+    /// Offset of the argument's length line.
     pub line: usize,
-    /// Where its first byte is or will be.
+    /// Offset of the argument's first byte, which may not have arrived yet.
     pub start: usize,
-    /// Its length, in bytes.
+    /// Length of the argument in bytes.
     pub len: usize,
 }
 
-/// Where a connection's decoder stopped in an incomplete command.
+/// Incremental command decoder. Holds the position within an incomplete command.
 #[derive(Clone, Debug, Default)]
 pub struct Decoder {
-    /// The arguments still to come; 0: a command begins.
+    /// Number of arguments still expected. 0 at the start of a command.
     missing: usize,
-    /// The bytes of the command that need no second look.
+    /// Number of bytes of the command already parsed.
     done: usize,
-    /// The arguments that are whole.
+    /// The complete arguments so far.
     args: Vec<Range<usize>>,
 }
 
 impl Decoder {
-    /// A decoder before the first byte.
+    /// Creates a decoder for a new connection.
     #[must_use]
     pub const fn new() -> Self {
         Self { missing: 0, done: 0, args: Vec::new() }
     }
 
-    /// Whether the next byte begins a command.
+    /// Returns whether the next byte starts a new command.
     #[inline]
     #[must_use]
     pub const fn is_between_commands(&self) -> bool {
         self.missing == 0 && self.done == 0
     }
 
-    /// The large argument that an incomplete command waits for: how many bytes it has, where it begins, and the
-    /// whole arguments before it; `None` when what is missing is something else. `input` is what was decoded last.
+    /// Returns the argument that an incomplete command is waiting for, or `None` if no valid length
+    /// line has arrived for it yet. `input` must be the input of the last `decode` call.
     #[must_use]
     pub fn awaited(&self, input: &[u8], limits: Limits) -> Option<Awaited<'_>> {
         if self.missing == 0 || input.get(self.done) != Some(&b'$') {
@@ -154,17 +157,18 @@ impl Decoder {
         })
     }
 
-    /// The bytes that it has allocated for what is known of an incomplete command.
+    /// Returns the bytes allocated for the state of an incomplete command.
     #[must_use]
     pub const fn held_len(&self) -> usize {
         self.args.capacity().saturating_mul(size_of::<Range<usize>>())
     }
 
-    /// How many bytes must come at the least until an incomplete command can be whole: until then it need not be decoded
-    /// again. `input` is what was decoded last.
+    /// Returns the minimum number of additional bytes needed to complete the command. Decoding
+    /// again before they arrive is unnecessary. `input` must be the input of the last `decode`
+    /// call.
     #[must_use]
     pub fn missing_len(&self, input: &[u8], limits: Limits) -> usize {
-        // The shortest argument there is.
+        // The encoded length of an empty argument.
         const ARG_LEN_MIN: usize = b"$0\r\n\r\n".len();
         let (end, later) = match self.awaited(input, limits) {
             Some(awaited) => {
@@ -176,13 +180,16 @@ impl Decoder {
         end.saturating_add(later.saturating_mul(ARG_LEN_MIN)).saturating_sub(input.len())
     }
 
-    /// Decodes the command that `input` begins with, and appends its arguments to `args` as ranges of `input`.
+    /// Decodes the command at the start of `input` and appends its arguments to `args` as ranges of
+    /// `input`.
     ///
-    /// After [`Decoded::Incomplete`] the same bytes and more must be handed in; nothing was appended.
+    /// After [`Decoded::Incomplete`] nothing has been appended, and the next call must pass the
+    /// same bytes followed by more.
     ///
     /// # Errors
     ///
-    /// [`DecodeError`]: the connection must be closed after the error was answered.
+    /// [`DecodeError`] if the input is invalid. The caller must send the error and close the
+    /// connection.
     #[inline]
     pub fn decode(
         &mut self,
@@ -224,7 +231,7 @@ impl Decoder {
         self.bulks(input, limits, args)
     }
 
-    /// Reads the missing arguments from where it stopped.
+    /// Parses the remaining arguments, resuming at the saved position.
     #[inline]
     fn bulks(
         &mut self,
@@ -234,8 +241,8 @@ impl Decoder {
     ) -> Result<Decoded, DecodeError> {
         let mut at = core::mem::take(&mut self.done);
         let mut missing = core::mem::take(&mut self.missing);
-        // Arguments of an incomplete command stay here and move to the caller once, when it is whole: a command that
-        // arrives in small pieces is not copied for each of them.
+        // The arguments of an incomplete command stay in the decoder and move to the caller once,
+        // on completion. This avoids copying them for every piece of a command that arrives slowly.
         let mut kept = core::mem::take(&mut self.args);
         let is_resumed = !kept.is_empty();
         let before = args.len();
@@ -283,17 +290,18 @@ impl Decoder {
     }
 }
 
-/// The limits of a client that has authenticated, or need not.
+/// Returns the limits for a client that has authenticated or does not need to.
 #[must_use]
 pub const fn limits(arg_len_max: usize) -> Limits {
     Limits { args_max: ARGS_MAX, arg_len_max }
 }
 
-/// The limits of a client that has not authenticated yet.
+/// The limits for an unauthenticated client.
 pub const LIMITS_UNAUTHENTICATED: Limits =
     Limits { args_max: ARGS_MAX_UNAUTHENTICATED, arg_len_max: ARG_LEN_MAX_UNAUTHENTICATED };
 
-/// One bulk string at `at`: its range and where the next begins; `None` when it is not all there.
+/// Parses the bulk string at `at`. Returns its range and the offset of the next element, or `None`
+/// if it is incomplete.
 #[inline]
 pub(super) fn bulk(
     input: &[u8],
@@ -306,20 +314,21 @@ pub(super) fn bulk(
     }
 }
 
-/// A whole bulk string at `at` of fewer than 1000 bytes: nearly all are. `None`: there may be anything.
+/// Fast path for a complete bulk string of fewer than 1000 bytes, which covers nearly all. Returns
+/// `None` in every other case.
 #[inline]
 fn short_bulk(input: &[u8], at: usize, limits: Limits) -> Option<(Range<usize>, usize)> {
     let &[b'$', ref line @ ..] = input.get(at..)?.first_chunk::<6>()? else { return None };
     let (len, line_len) = short_number(line)?;
     let len = usize::from(len);
-    // The line is in the input, and what follows is short: no sum wraps.
+    // The line is within the input and `len` is small, so none of these sums can wrap.
     let start = at.wrapping_add(1).wrapping_add(line_len);
     let end = start.wrapping_add(len);
     let next = end.wrapping_add(2);
     (len <= limits.arg_len_max && next <= input.len()).then_some((start..end, next))
 }
 
-/// What [`bulk`] says of any.
+/// Slow path of [`bulk`], for any input.
 #[inline(never)]
 fn any_bulk(
     input: &[u8],
@@ -344,12 +353,12 @@ fn any_bulk(
     }
     let end = start.saturating_add(len);
     let next = end.saturating_add(2);
-    // As in Redis the two bytes after the argument are counted, not looked at.
+    // As in Redis, the two bytes after the argument are skipped without being checked.
     Ok((next <= input.len()).then_some((start..end, next)))
 }
 
-/// The number on the line at `at` and where the next line begins. The number is `None` when it is none. The line is
-/// `None` when it is not all there.
+/// Parses the number line at `at`. Returns the number (`None` if invalid) and the offset of the
+/// next line, or `None` if the line is incomplete.
 #[inline]
 fn line(
     input: &[u8],
@@ -363,8 +372,8 @@ fn line(
     }
 }
 
-/// The number of one to three digits that a line begins with, and the length of the line with its break: nearly every
-/// length. `None`: the line may hold anything.
+/// Fast path for a line with one to three digits, which covers nearly all lengths. Returns the
+/// number and the length of the line including CRLF, or `None` in every other case.
 #[inline]
 fn short_number(&[a, b, c, d, _]: &[u8; 5]) -> Option<(u16, usize)> {
     let digit = |byte: u8| {
@@ -375,7 +384,7 @@ fn short_number(&[a, b, c, d, _]: &[u8; 5]) -> Option<(u16, usize)> {
     if b == b'\r' {
         return Some((first, 3));
     }
-    // Only zero itself begins with a zero.
+    // Leading zeros are invalid.
     let second = digit(b).filter(|_| first > 0)?;
     let tens = first.wrapping_mul(10).wrapping_add(second);
     if c == b'\r' {
@@ -385,7 +394,7 @@ fn short_number(&[a, b, c, d, _]: &[u8; 5]) -> Option<(u16, usize)> {
     (d == b'\r').then_some((tens.wrapping_mul(10).wrapping_add(third), 5))
 }
 
-/// What [`line()`] says of any line.
+/// Slow path of [`line()`], for any input.
 fn any_line(
     input: &[u8],
     at: usize,
@@ -406,7 +415,8 @@ fn any_line(
     Ok(Some((number, at.saturating_add(end).saturating_add(2))))
 }
 
-/// Whether an integer is written as Redis reads it (`string2ll`): no `+`, no leading zeros, no `-0`.
+/// Returns whether an integer has the form that Redis accepts (`string2ll`): no `+`, no leading
+/// zeros, no `-0`.
 fn is_plain(text: &str) -> bool {
     let digits = text.strip_prefix('-').unwrap_or(text);
     text == "0" || !digits.starts_with(['0', '+'])

@@ -1,4 +1,4 @@
-//! Replies to clients, in either version of the protocol.
+//! Encodes replies in RESP2 or RESP3.
 
 use alloc::vec::Vec;
 
@@ -12,24 +12,24 @@ pub struct Encoder<'o> {
 }
 
 impl<'o> Encoder<'o> {
-    /// Appends to `out` in this version of the protocol.
+    /// Creates an encoder that appends to `out` in the given protocol version.
     #[inline]
     pub fn new(out: &'o mut Vec<u8>, protocol: Protocol) -> Self {
         Self { out, protocol }
     }
 
-    /// `+OK`
+    /// Writes `+OK`.
     #[inline]
     pub fn ok(&mut self) {
         self.out.extend_from_slice(b"+OK\r\n");
     }
 
-    /// A simple string; `text` has no line breaks.
+    /// Writes a simple string. `text` must not contain line breaks.
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', text.as_bytes());
     }
 
-    /// An error, its code first. Line breaks in `text` become spaces.
+    /// Writes an error. `text` starts with the error code. Line breaks are replaced by spaces.
     pub fn error(&mut self, text: &str) {
         self.out.push(b'-');
         self.out.extend(
@@ -38,14 +38,14 @@ impl<'o> Encoder<'o> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// An integer.
+    /// Writes an integer.
     #[inline]
     pub fn integer(&mut self, number: i64) {
         let mut buffer = itoa::Buffer::new();
         self.line(b':', buffer.format(number).as_bytes());
     }
 
-    /// A bulk string.
+    /// Writes a bulk string.
     #[inline]
     pub fn bulk(&mut self, bytes: &[u8]) {
         self.out.reserve(bytes.len().saturating_add(16));
@@ -54,14 +54,13 @@ impl<'o> Encoder<'o> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// The line before the `len` bytes of a bulk string that is sent from elsewhere; the bytes and a line break
-    /// follow.
+    /// Writes only the header of a bulk string. The caller must send the `len` bytes and a CRLF.
     #[inline]
     pub fn bulk_head(&mut self, len: usize) {
         self.head(b'$', len);
     }
 
-    /// No value: the null of RESP3, the null bulk string of RESP2.
+    /// Writes a null, which is a null bulk string in RESP2.
     #[inline]
     pub fn null(&mut self) {
         self.out.extend_from_slice(match self.protocol {
@@ -70,7 +69,7 @@ impl<'o> Encoder<'o> {
         });
     }
 
-    /// No array: the null of RESP3, the null array of RESP2.
+    /// Writes a null, which is a null array in RESP2.
     pub fn null_array(&mut self) {
         self.out.extend_from_slice(match self.protocol {
             Protocol::Two => b"*-1\r\n",
@@ -78,12 +77,12 @@ impl<'o> Encoder<'o> {
         });
     }
 
-    /// The head of an array of `len` replies.
+    /// Writes the header of an array with `len` elements.
     pub fn array(&mut self, len: usize) {
         self.head(b'*', len);
     }
 
-    /// The head of a map of `len` pairs; in RESP2 an array of twice as many.
+    /// Writes the header of a map with `len` pairs. In RESP2 this is an array of twice that length.
     pub fn map(&mut self, len: usize) {
         match self.protocol {
             Protocol::Two => self.head(b'*', len.saturating_mul(2)),
@@ -91,17 +90,18 @@ impl<'o> Encoder<'o> {
         }
     }
 
-    /// The head of a set of `len` different replies; in RESP2 an array.
+    /// Writes the header of a set with `len` elements. In RESP2 this is an array.
     pub fn set(&mut self, len: usize) {
         self.head(if self.protocol == Protocol::Three { b'~' } else { b'*' }, len);
     }
 
-    /// The head of a push of `len` replies, which is no answer to a command; in RESP2 an array.
+    /// Writes the header of an out-of-band push message with `len` elements. In RESP2 this is an
+    /// array.
     pub fn push(&mut self, len: usize) {
         self.head(if self.protocol == Protocol::Three { b'>' } else { b'*' }, len);
     }
 
-    /// A truth value; in RESP2 1 or 0.
+    /// Writes a boolean. In RESP2 this is the integer 1 or 0.
     pub fn boolean(&mut self, is_true: bool) {
         match self.protocol {
             Protocol::Two => self.integer(i64::from(is_true)),
@@ -109,7 +109,7 @@ impl<'o> Encoder<'o> {
         }
     }
 
-    /// A floating-point number in its shortest form; in RESP2 a bulk string.
+    /// Writes a floating-point number in its shortest form. In RESP2 this is a bulk string.
     pub fn double(&mut self, number: f64) {
         let text = if number.is_infinite() {
             alloc::string::String::from(if number > 0.0 { "inf" } else { "-inf" })
@@ -122,7 +122,7 @@ impl<'o> Encoder<'o> {
         }
     }
 
-    /// Text for people; in RESP2 a bulk string.
+    /// Writes human-readable text as a verbatim string. In RESP2 this is a bulk string.
     pub fn verbatim(&mut self, text: &[u8]) {
         match self.protocol {
             Protocol::Two => self.bulk(text),
@@ -140,7 +140,7 @@ impl<'o> Encoder<'o> {
         let Some(&[_, a, b, c, d, e, f, line_len]) = SHORT_HEADS.get(len) else {
             return self.long_head(kind, len);
         };
-        // A copy of fixed length needs no call; what is too much is cut off.
+        // A fixed-length copy needs no `memcpy` call. The excess is truncated afterwards.
         let end = self.out.len().saturating_add(usize::from(line_len));
         self.out.extend_from_slice(&[kind, a, b, c, d, e, f, 0]);
         self.out.truncate(end);
@@ -153,7 +153,7 @@ impl<'o> Encoder<'o> {
 
     #[inline]
     fn line(&mut self, kind: u8, text: &[u8]) {
-        // Most lines are a few digits: put together here, they are one append.
+        // Most lines are a few digits. Assembling them on the stack takes only one append.
         let mut line = [0; 24];
         let end = text.len().saturating_add(3);
         match line.get_mut(..end) {
@@ -172,7 +172,8 @@ impl<'o> Encoder<'o> {
     }
 }
 
-/// The lines of lengths below 1000: a byte for the kind, digits and line break, zeros, and how many bytes count.
+/// Precomputed header lines for lengths below 1000. Each has a placeholder for the type byte, the
+/// digits, CRLF, zero padding, and finally the line's length.
 static SHORT_HEADS: [[u8; 8]; 1000] = short_heads();
 
 #[expect(

@@ -1,25 +1,26 @@
-//! Inline commands: words on a line, for people at a terminal.
+//! Inline commands: arguments on one line, as typed at a terminal.
 //!
-//! The rules are those of Redis (`sdssplitargs` in `sds.c`): words stand between white space; within double quotes
-//! `\n \r \t \b \a \xHH` mean what they mean in C and a backslash takes the next byte as it is; within single quotes only
-//! `\'` is special; a closing quote ends its word.
+//! The rules are those of Redis (`sdssplitargs` in `sds.c`). Whitespace separates arguments. Within
+//! double quotes, `\n \r \t \b \a \xHH` have their C meanings and a backslash escapes any other
+//! byte. Within single quotes only `\'` is special. A closing quote must end its argument.
 
 use alloc::vec::Vec;
 use core::ops::Range;
 
 use super::decode::DecodeError;
 
-/// Splits `line` (without its line break) into words: their bytes are appended to `text`, their places in it to `args`.
+/// Splits `line` (without its line break) into arguments. Appends their bytes to `text` and their
+/// ranges in `text` to `args`.
 ///
 /// # Errors
 ///
-/// [`DecodeError::UnbalancedQuotes`]; `text` and `args` may hold words of the line then.
+/// [`DecodeError::UnbalancedQuotes`]. `text` and `args` may then contain part of the line.
 pub fn words(
     line: &[u8],
     text: &mut Vec<u8>,
     args: &mut Vec<Range<usize>>,
 ) -> Result<(), DecodeError> {
-    // A zero byte ends the line there, since Redis reads it as a string of C.
+    // A NUL byte ends the line, because Redis reads it as a C string.
     let line = line.split(|byte| *byte == 0).next().unwrap_or_default();
     let mut rest = line.trim_ascii_start();
     while !rest.is_empty() {
@@ -30,7 +31,7 @@ pub fn words(
     Ok(())
 }
 
-/// Appends the word that `rest` begins with; what follows it.
+/// Appends the first argument of `rest` to `text` and returns the remaining input.
 fn word<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Result<&'a [u8], DecodeError> {
     loop {
         match rest {
@@ -46,7 +47,7 @@ fn word<'a>(mut rest: &'a [u8], text: &mut Vec<u8>) -> Result<&'a [u8], DecodeEr
     }
 }
 
-/// What follows a closing quote, which must end the word.
+/// Checks that the input after a closing quote is empty or starts with whitespace.
 fn closed(rest: &[u8]) -> Result<&[u8], DecodeError> {
     match rest.first() {
         Some(byte) if !byte.is_ascii_whitespace() => Err(DecodeError::UnbalancedQuotes),

@@ -1,7 +1,8 @@
-//! Commands that begin as one before them.
+//! Fast path for commands that start with the same bytes as a recent command.
 //!
-//! A client sends the same few commands again and again: how many arguments they have, and their names, are the same
-//! bytes each time. Those are compared at once, and only the other arguments are read.
+//! A client sends the same few commands repeatedly, so the argument count and the name are the same
+//! bytes each time. This prefix is matched in a single comparison, and only the remaining arguments
+//! are parsed.
 
 use alloc::vec::Vec;
 use core::ops::Range;
@@ -9,41 +10,43 @@ use core::ops::Range;
 use super::decode::{Limits, bulk};
 use super::table::CommandId;
 
-/// The longest beginning that is kept, in bytes: that of `EXPIRE`.
+/// Maximum length of a cached prefix in bytes. This is enough for `EXPIRE`.
 const HEAD_LEN_MAX: usize = 16;
-/// How many are kept: a cache is read, and written where it lacked something.
+/// Number of cached prefixes. Cache clients typically use two commands: a read, and a write after a
+/// miss.
 const KEPT: usize = 2;
 
-/// The beginnings of a connection's last commands.
+/// The prefixes of a connection's most recent commands.
 #[derive(Clone, Debug, Default)]
 pub struct Repeat {
     heads: [Option<Head>; KEPT],
 }
 
-/// A command up to its second argument.
+/// A command's prefix: the array header and the name.
 #[derive(Clone, Copy, Debug)]
 struct Head {
-    /// Its bytes, and zeros.
+    /// The prefix bytes, padded with zeros.
     bytes: u128,
-    /// The bits that count.
+    /// Mask that selects the prefix bytes.
     mask: u128,
     len: u8,
-    /// Where its name begins.
+    /// Offset of the name within the prefix.
     name_at: u8,
     command: CommandId,
-    /// The number of its arguments, its name among them: two at the least.
+    /// Number of arguments including the name. At least two.
     args: u32,
 }
 
 impl Repeat {
-    /// Before the first command.
+    /// Creates an empty cache.
     #[must_use]
     pub const fn new() -> Self {
         Self { heads: [None; KEPT] }
     }
 
-    /// Remembers how `command` was sent, which begins at `at` of `input`; its arguments are ranges of that. One that has only
-    /// its name, or a longer beginning than is kept, is not remembered.
+    /// Caches the prefix of `command`, which starts at `input[at]` and whose `args` are ranges of
+    /// `input`. Ignores a command that has no arguments besides its name, or whose prefix is too
+    /// long.
     pub fn remember(&mut self, input: &[u8], at: usize, args: &[Range<usize>], command: CommandId) {
         let [name, _, ..] = args else { return };
         let Some(head) = input.get(at..name.end.saturating_add(2)) else { return };
@@ -62,8 +65,9 @@ impl Repeat {
         self.heads = [Some(head), self.heads[0]];
     }
 
-    /// The command at `at` of `input`, if it is whole and begins as one that is remembered: which it is, and where the next
-    /// begins. Its arguments are appended to `args`, as ranges of `input`.
+    /// Decodes the command at `input[at]` if it is complete and has a cached prefix. Appends its
+    /// arguments to `args` as ranges of `input`, and returns its id and the offset of the next
+    /// command.
     #[inline]
     pub fn decode(
         &self,
@@ -76,7 +80,7 @@ impl Repeat {
         let mut heads = self.heads.iter().flatten();
         let head = heads.find(|head| (bytes ^ head.bytes) & head.mask == 0)?;
         let count = usize::try_from(head.args).ok().filter(|count| *count <= limits.args_max)?;
-        // The whole head is in the input.
+        // The whole prefix is within the input, so these offsets cannot wrap.
         let start = at.wrapping_add(usize::from(head.len));
         let name = at.wrapping_add(usize::from(head.name_at))..start.wrapping_sub(2);
         let (first, mut next) = bulk(input, start, limits).ok()??;

@@ -1,75 +1,77 @@
-//! Replies of servers, as clients read them: both versions of the protocol.
+//! Client-side decoder for RESP2 and RESP3 replies.
 //!
-//! [`Decoder::decode`] is handed all bytes of a connection that no reply has consumed and says how many of them the
-//! first reply takes. Of an incomplete reply it remembers which elements were whole, so a long array that arrives
-//! in small pieces is read once in all. It copies nothing and allocates nothing: text stays a part of the input, and
-//! what a reply is made of is walked with [`Reply::items`]. Lengths are held against [`Limits`] before anybody waits
-//! for so many bytes; nesting ends at [`DEPTH_MAX`]. Left out: the streamed strings and aggregates of RESP3 (`$?`,
-//! `*?`), which no server sends. Source: redis.io, "Redis serialization protocol specification".
+//! [`Decoder::decode`] takes the unconsumed bytes of a connection and reports how many form the
+//! first reply. For an incomplete reply it remembers which elements are complete, so a long array
+//! that arrives in small pieces is parsed only once. It does not copy or allocate: strings borrow
+//! from the input, and [`Reply::items`] iterates over the elements. Lengths are checked against
+//! [`Limits`] before waiting for the data, and nesting is limited to [`DEPTH_MAX`].
+//!
+//! The streamed strings and aggregates of RESP3 (`$?`, `*?`) are not supported, because no server
+//! sends them. Source: redis.io, "Redis serialization protocol specification".
 
 #[cfg(test)]
 mod tests;
 
 use core::fmt;
 
-/// The longest line of text (a simple string, an error, a big number), in bytes without its end.
+/// Maximum length of a text line (simple string, error or big number), in bytes without CRLF.
 pub const LINE_LEN_MAX: usize = 64 * 1024;
-/// The longest line with a number in it, in bytes without its end: a double may have many digits.
+/// Maximum length of a number line, in bytes without CRLF. A double can have many digits.
 pub const NUMBER_LEN_MAX: usize = 512;
-/// How deep aggregates may stand in each other. Replies of Redis 7.2 go down to 7.
+/// Maximum nesting depth of aggregates. Redis 7.2 replies reach a depth of 7.
 pub const DEPTH_MAX: usize = 32;
-/// What a verbatim string has before its text: three characters of its format, and a colon.
+/// Length of a verbatim string's prefix: three format characters and a colon.
 const FORMAT_LEN: usize = 4;
 
-/// What a server may send.
+/// Limits on the replies that are accepted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// The longest string, in bytes.
+    /// Maximum length of a string, in bytes.
     pub bulk_len_max: usize,
-    /// The most elements of one aggregate; of a map, pairs.
+    /// Maximum number of elements in an aggregate, or of pairs in a map.
     pub elements_max: usize,
 }
 
-/// One element of a reply: a value, or the head of an aggregate whose elements follow.
+/// One element of a reply: a value, or the header of an aggregate whose elements follow.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Item<'a> {
-    /// `+`: a short text without line breaks.
+    /// `+`: a short string without line breaks.
     Simple(&'a [u8]),
-    /// `-` or `!`: an error, its code first.
+    /// `-` or `!`: an error, starting with its code.
     Error(&'a [u8]),
-    /// `:`
+    /// `:`: a signed 64-bit integer.
     Integer(i64),
-    /// `$`: any bytes.
+    /// `$`: a binary-safe string.
     Bulk(&'a [u8]),
-    /// `_`, and RESP2's `$-1` and `*-1`: no value.
+    /// `_`, or `$-1` and `*-1` in RESP2: null.
     Null,
-    /// `,`
+    /// `,`: a floating-point number.
     Double(f64),
-    /// `#`
+    /// `#`: a boolean.
     Boolean(bool),
-    /// `(`: an integer of any length, as its digits.
+    /// `(`: an arbitrary-precision integer, as decimal digits.
     BigNumber(&'a [u8]),
-    /// `=`: text for people.
+    /// `=`: human-readable text.
     Verbatim {
-        /// Three characters, such as `txt`.
+        /// A three-character format, such as `txt`.
         format: &'a [u8],
-        /// The text.
+        /// The text after the format prefix.
         text: &'a [u8],
     },
-    /// `*`: so many elements follow.
+    /// `*`: an array with this many elements.
     Array(usize),
-    /// `%`: so many pairs follow.
+    /// `%`: a map with this many pairs.
     Map(usize),
-    /// `~`: so many different elements follow.
+    /// `~`: a set with this many elements.
     Set(usize),
-    /// `>`: so many elements follow; no answer to a command.
+    /// `>`: an out-of-band push message with this many elements.
     Push(usize),
-    /// `|`: so many pairs follow, and then the reply that they are about.
+    /// `|`: this many attribute pairs, followed by the reply that they describe.
     Attribute(usize),
 }
 
 impl Item<'_> {
-    /// How many items follow that belong to it; `None` when it is no aggregate.
+    /// Returns the number of child items that follow, or `None` if this is not an aggregate.
     #[must_use]
     pub const fn elements(&self) -> Option<usize> {
         match self {
@@ -88,37 +90,37 @@ impl Item<'_> {
     }
 }
 
-/// Why a connection cannot go on: the server's mistake.
+/// A protocol violation by the server. The connection cannot be used further.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplyError {
-    /// No reply begins with this byte.
+    /// The type byte is unknown.
     UnknownKind(u8),
-    /// A line does not end in CRLF, or what must be followed by one is not.
+    /// A line or string is not terminated by CRLF.
     BadEnd,
-    /// What stands for a number or a truth value is none.
+    /// A number or boolean is malformed.
     BadNumber,
-    /// A length is no number, or negative.
+    /// A length is negative or not a number.
     BadLength,
-    /// A line does not end within its limit.
+    /// A line exceeds its length limit.
     LineTooLong {
         /// The limit, in bytes.
         max: usize,
     },
-    /// A string is announced that is too long.
+    /// A string's declared length exceeds the limit.
     TooLong {
-        /// Its length, in bytes.
+        /// The declared length, in bytes.
         len: usize,
         /// The limit, in bytes.
         max: usize,
     },
-    /// An aggregate of too many elements is announced.
+    /// An aggregate's declared size exceeds the limit.
     TooMany {
-        /// Its elements; of a map, pairs.
+        /// The declared number of elements, or of pairs for a map.
         count: usize,
         /// The limit.
         max: usize,
     },
-    /// Aggregates stand in each other deeper than [`DEPTH_MAX`].
+    /// Aggregates are nested deeper than [`DEPTH_MAX`].
     TooDeep,
 }
 
@@ -139,24 +141,24 @@ impl fmt::Display for ReplyError {
 
 impl core::error::Error for ReplyError {}
 
-/// A whole reply.
+/// A complete reply.
 #[derive(Clone, Copy, Debug)]
 pub struct Reply<'a> {
-    /// The reply, or its head when it is an aggregate; what stands before it are attributes.
+    /// The first item after any attributes: the value itself, or the header of an aggregate.
     pub head: Item<'a>,
-    /// All its bytes, attributes included; the next reply begins behind them.
+    /// The raw bytes of the reply, including attributes. The next reply starts after them.
     pub bytes: &'a [u8],
 }
 
 impl<'a> Reply<'a> {
-    /// Its items in the order sent: attributes first, heads before their elements.
+    /// Iterates over the items in wire order: attributes first, and headers before their elements.
     #[must_use]
     pub const fn items(&self) -> Items<'a> {
         Items { bytes: self.bytes, at: 0 }
     }
 }
 
-/// The items of a whole reply.
+/// Iterator over the items of a complete reply.
 #[derive(Clone, Debug)]
 pub struct Items<'a> {
     bytes: &'a [u8],
@@ -167,7 +169,7 @@ impl<'a> Iterator for Items<'a> {
     type Item = Item<'a>;
 
     fn next(&mut self) -> Option<Item<'a>> {
-        // Whoever made the reply has held it against the limits.
+        // The decoder has already checked the reply against the limits.
         const NO_LIMITS: Limits = Limits { bulk_len_max: usize::MAX, elements_max: usize::MAX };
         let (found, end) = item(self.bytes, self.at, NO_LIMITS).ok().flatten()?;
         self.at = end;
@@ -175,45 +177,46 @@ impl<'a> Iterator for Items<'a> {
     }
 }
 
-/// An aggregate that is not whole.
+/// An incomplete aggregate.
 #[derive(Clone, Copy, Debug)]
 struct Level {
-    /// The elements still to come.
+    /// Number of elements still expected.
     missing: usize,
-    /// Whether it is an attribute: what it is about follows it in the same place.
+    /// Whether this is an attribute. An attribute does not count as an element: the item that it
+    /// describes follows it.
     is_attribute: bool,
 }
 
-/// Where a connection's decoder stopped in an incomplete reply.
+/// Incremental reply decoder. Holds the position within an incomplete reply.
 #[derive(Clone, Debug)]
 pub struct Decoder {
     limits: Limits,
-    /// The bytes of the reply that need no second look.
+    /// Number of bytes of the reply already parsed.
     done: usize,
-    /// Where the reply begins, behind its attributes.
+    /// Offset of the reply's first item after its attributes.
     head: usize,
     levels: [Level; DEPTH_MAX],
     depth: usize,
 }
 
 impl Decoder {
-    /// A decoder before the first byte.
+    /// Creates a decoder for a new connection.
     #[must_use]
     pub const fn new(limits: Limits) -> Self {
         const EMPTY: Level = Level { missing: 0, is_attribute: false };
         Self { limits, done: 0, head: 0, levels: [EMPTY; DEPTH_MAX], depth: 0 }
     }
 
-    /// Decodes the reply that `input` begins with; `None` while it is not whole. After `None` the same bytes and more
-    /// must be handed in.
+    /// Decodes the reply at the start of `input`. Returns `None` if it is incomplete; the next call
+    /// must then pass the same bytes followed by more.
     ///
     /// # Errors
     ///
-    /// [`ReplyError`]: the connection is of no more use.
+    /// [`ReplyError`] if the reply is invalid. The connection must be closed.
     #[inline]
     pub fn decode<'a>(&mut self, input: &'a [u8]) -> Result<Option<Reply<'a>>, ReplyError> {
         if self.done == 0 {
-            // The usual cases: one value.
+            // Fast paths for a single value.
             if let Some((bytes, end)) = short_bulk(input, self.limits) {
                 let head = Item::Bulk(bytes);
                 return Ok(Some(Reply { head, bytes: input.get(..end).unwrap_or_default() }));
@@ -226,7 +229,7 @@ impl Decoder {
         self.nested(input)
     }
 
-    /// Goes on where it stopped.
+    /// Parses an aggregate reply, resuming at the saved position.
     fn nested<'a>(&mut self, input: &'a [u8]) -> Result<Option<Reply<'a>>, ReplyError> {
         loop {
             let Some((found, end)) = item(input, self.done, self.limits)? else { return Ok(None) };
@@ -255,7 +258,8 @@ impl Decoder {
         Ok(head.map(|(head, _)| Reply { head, bytes: input.get(..used).unwrap_or_default() }))
     }
 
-    /// Counts an element that is whole, and the aggregates that it ends; whether all is there.
+    /// Counts one complete element and closes the aggregates that it finishes. Returns whether the
+    /// reply is complete.
     fn is_whole(&mut self) -> bool {
         while let Some(inner) = self.depth.checked_sub(1)
             && let Some(level) = self.levels.get_mut(inner)
@@ -273,7 +277,8 @@ impl Decoder {
     }
 }
 
-/// The item at `at` and where the next begins; `None` when it is not all there. An aggregate is its head.
+/// Parses the item at `at` and returns it with the offset of the next, or `None` if it is
+/// incomplete. For an aggregate, parses only the header.
 fn item(input: &[u8], at: usize, limits: Limits) -> Result<Option<(Item<'_>, usize)>, ReplyError> {
     let Some(&kind) = input.get(at) else { return Ok(None) };
     let text = at.saturating_add(1);
@@ -313,7 +318,8 @@ fn item(input: &[u8], at: usize, limits: Limits) -> Result<Option<(Item<'_>, usi
     }
 }
 
-/// A whole bulk string at the front whose length has few digits, and where it ends; `None` for anything else.
+/// Fast path for a complete bulk string at the start of `input` whose length has at most eight
+/// digits. Returns its content and end offset, or `None` in every other case.
 #[inline]
 fn short_bulk(input: &[u8], limits: Limits) -> Option<(&[u8], usize)> {
     let [b'$', rest @ ..] = input else { return None };
@@ -332,7 +338,7 @@ fn short_bulk(input: &[u8], limits: Limits) -> Option<(&[u8], usize)> {
     content(input, digits.wrapping_add(3), len, limits).ok().flatten()
 }
 
-/// A bulk string whose length is at `at`.
+/// Parses a bulk string whose length line starts at `at`.
 fn bulk(input: &[u8], at: usize, limits: Limits) -> Result<Option<(Item<'_>, usize)>, ReplyError> {
     let Some((line, start)) = line(input, at, NUMBER_LEN_MAX)? else { return Ok(None) };
     if line == b"-1" {
@@ -342,7 +348,7 @@ fn bulk(input: &[u8], at: usize, limits: Limits) -> Result<Option<(Item<'_>, usi
     Ok(found.map(|(bytes, end)| (Item::Bulk(bytes), end)))
 }
 
-/// A verbatim string or an error of any bytes.
+/// Parses a verbatim string or a bulk error.
 fn sized(
     input: &[u8],
     at: usize,
@@ -362,7 +368,7 @@ fn sized(
     }
 }
 
-/// The `len` bytes at `start` that CRLF follows, and where the next item begins.
+/// Returns the `len` bytes at `start`, which CRLF must follow, and the offset of the next item.
 #[inline]
 fn content(
     input: &[u8],
@@ -381,7 +387,7 @@ fn content(
     if tail == b"\r\n" { Ok(Some((bytes, next))) } else { Err(ReplyError::BadEnd) }
 }
 
-/// What `read` makes of the line at `at`.
+/// Parses the line at `at` with `read`.
 #[inline]
 fn with_line<'a>(
     input: &'a [u8],
@@ -395,10 +401,11 @@ fn with_line<'a>(
     }
 }
 
-/// The line at `at` without its end, and where the next begins.
+/// Returns the line at `at` without its CRLF, and the offset of the next line.
 #[inline]
 fn line(input: &[u8], at: usize, len_max: usize) -> Result<Option<(&[u8], usize)>, ReplyError> {
-    // With its CRLF. What lies beyond is not looked at, so that the same is said however the bytes were split.
+    // The window includes the CRLF. Bytes beyond it are ignored, so that the result does not depend
+    // on how the input is split.
     let window = len_max.saturating_add(2);
     let rest = input.get(at..).unwrap_or_default();
     let rest = rest.get(..window).unwrap_or(rest);
@@ -415,7 +422,7 @@ fn line(input: &[u8], at: usize, len_max: usize) -> Result<Option<(&[u8], usize)
     }
 }
 
-/// The length or count that is all of `digits`.
+/// Parses `digits` as a length or count.
 #[inline]
 fn length(digits: &[u8]) -> Result<usize, ReplyError> {
     if digits.is_empty() {

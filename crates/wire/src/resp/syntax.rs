@@ -1,15 +1,20 @@
-//! How the arguments of each command are written, for people and for shells that complete them.
+//! The argument syntax of each command, for help output and shell completion.
 //!
-//! There is one line of text per command, in the notation of the Redis manual: a word in capitals is written as it is and may
-//! be followed by its value; `[ ]` may be left out, `< >` may not, `|` stands between alternatives; `[key ...]` says that
-//! what stands before it may be repeated, and `[...]` the same of one argument. `HELP` shows the line, and `COMMAND DOCS`
-//! what [`parse`] makes of it. Nothing here is read when a command is executed.
+//! Each command has one line in the notation of the Redis manual:
+//!
+//! - An uppercase word is a literal token and may be followed by its value.
+//! - `[ ]` encloses an optional group, `< >` a required one, and `|` separates alternatives.
+//! - `[key ...]` means that the preceding arguments may repeat, and `[...]` that the one preceding
+//!   argument may.
+//!
+//! `HELP` shows the line, and `COMMAND DOCS` shows the result of [`parse`]. Command execution does
+//! not use this module.
 
 use alloc::borrow::ToOwned as _;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// What says that the arguments before its group may be repeated.
+/// Marks a group that repeats the preceding arguments.
 const AGAIN: &str = "...";
 const ONE: &str = "O(1)";
 const KEYS: &str = "O(N) where N is the number of keys";
@@ -20,16 +25,16 @@ const COMMANDS: &str = "O(N) where N is the number of commands";
 const NODES: &str = "O(N) where N is the number of nodes";
 const SLOTS: &str = "O(N) where N is the number of slots";
 
-/// The arguments of a command, and how its cost grows.
+/// The argument syntax and time complexity of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Syntax {
-    /// What follows the name, in the notation of this module; empty when nothing does.
+    /// The arguments after the name, in this module's notation. Empty if there are none.
     pub arguments: &'static str,
-    /// The cost.
+    /// The time complexity, in big O notation.
     pub complexity: &'static str,
 }
 
-/// By name, as in the table of commands: the arguments and the cost.
+/// Name (as in the command table), arguments and complexity of each command.
 const SYNTAXES: &[(&str, &str, &str)] = &[
     ("get", "key", ONE),
     (
@@ -208,38 +213,38 @@ const SYNTAXES: &[(&str, &str, &str)] = &[
     ("memory|usage", "key [SAMPLES count]", ONE),
 ];
 
-/// The syntax of a command, or of a `command|subcommand`, by its name in lower case.
+/// Looks up a command or `command|subcommand` by its lowercase name.
 #[must_use]
 pub fn of(name: &str) -> Option<Syntax> {
     let (_, arguments, complexity) = SYNTAXES.iter().find(|(known, _, _)| *known == name)?;
     Some(Syntax { arguments, complexity })
 }
 
-/// What an argument is.
+/// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// The name of a key.
+    /// A key name.
     Key,
-    /// Any bytes.
+    /// An arbitrary byte string.
     String,
-    /// A whole number.
+    /// An integer.
     Integer,
-    /// A number with a fraction.
+    /// A floating-point number.
     Double,
-    /// A pattern of names.
+    /// A glob pattern.
     Pattern,
-    /// A time since 1970.
+    /// A Unix timestamp.
     UnixTime,
-    /// A word that is written as it is.
+    /// A literal token without a value.
     PureToken,
-    /// One of several arguments.
+    /// A choice between several arguments.
     OneOf,
-    /// Several arguments that belong together.
+    /// A sequence of arguments that belong together.
     Block,
 }
 
 impl Kind {
-    /// The kind of the value that a syntax calls `name`.
+    /// Infers the type of an argument from its name.
     fn of(name: &str) -> Self {
         match name {
             "key" | "newkey" | "source" | "destination" => Self::Key,
@@ -253,7 +258,7 @@ impl Kind {
         }
     }
 
-    /// The word of Redis.
+    /// Returns the type name that Redis uses.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -273,15 +278,15 @@ impl Kind {
 /// An argument of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Argument {
-    /// What it is called; of a group, the names of its parts.
+    /// The argument's name. For a group, the names of its parts joined by `_`.
     pub name: String,
-    /// What it is.
+    /// The argument's type.
     pub kind: Kind,
-    /// The word that stands before it, or that it is.
+    /// The literal token that precedes the value, or that is the whole argument.
     pub token: Option<&'static str>,
-    /// Whether it may be left out.
+    /// Whether the argument may be omitted.
     pub is_optional: bool,
-    /// Whether it may be repeated.
+    /// Whether the argument may be repeated.
     pub is_multiple: bool,
     /// The parts of a group.
     pub parts: Vec<Self>,
@@ -293,7 +298,7 @@ impl Argument {
         Self { name, kind, token: None, is_optional, is_multiple, parts: Vec::new() }
     }
 
-    /// Several arguments as one; one stays as it is.
+    /// Combines `parts` into a group. A single part is returned unchanged.
     fn group(kind: Kind, mut parts: Vec<Self>) -> Self {
         if parts.len() == 1
             && let Some(part) = parts.pop()
@@ -305,7 +310,7 @@ impl Argument {
         Self { parts, ..Self::one(name, kind) }
     }
 
-    /// How many arguments before it may be repeated, if that is what it says.
+    /// If this is a repetition marker, returns how many preceding arguments it repeats.
     fn repeated(&self) -> Option<usize> {
         match self.parts.as_slice() {
             [] if self.name == AGAIN && self.is_optional => Some(1),
@@ -315,19 +320,19 @@ impl Argument {
     }
 }
 
-/// The arguments that a line of this module's notation names, in order.
+/// Parses a line in this module's notation into its arguments.
 #[must_use]
 pub fn parse(syntax: &'static str) -> Vec<Argument> {
     Parser { rest: syntax }.sequence()
 }
 
-/// A line of which the beginning has been read.
+/// Recursive descent parser for a syntax line.
 struct Parser {
     rest: &'static str,
 }
 
 impl Parser {
-    /// Reads arguments up to the end of the line, of a group or of an alternative.
+    /// Parses arguments up to the end of the line, group or alternative.
     fn sequence(&mut self) -> Vec<Argument> {
         let mut read: Vec<Argument> = Vec::new();
         while let Some(argument) = self.argument() {
@@ -360,7 +365,7 @@ impl Parser {
         Some(Argument { token: Some(word), ..value })
     }
 
-    /// Reads the alternatives of a group, and its end.
+    /// Parses the alternatives of a group and its closing bracket.
     fn choice(&mut self, end: char) -> Argument {
         let mut choices = Vec::new();
         loop {
@@ -373,14 +378,14 @@ impl Parser {
         Argument::group(Kind::OneOf, choices)
     }
 
-    /// Reads `sign` if it comes next; whether it did.
+    /// Consumes `sign` if it is next, and returns whether it was.
     fn eat(&mut self, sign: char) -> bool {
         let rest = self.rest.strip_prefix(sign);
         self.rest = rest.map_or(self.rest, str::trim_start);
         rest.is_some()
     }
 
-    /// Reads a word; empty when something else comes next.
+    /// Consumes a word. Returns an empty string if no word is next.
     fn word(&mut self) -> &'static str {
         let end = self.rest.find([' ', '[', ']', '<', '>', '|']).unwrap_or(self.rest.len());
         let (word, rest) = self.rest.split_at(end);
@@ -396,7 +401,8 @@ mod tests {
     use super::super::table;
     use super::*;
 
-    /// An argument as text: its name and kind, the parts of a group, `?` if it may be left out, `+` if it may be repeated.
+    /// Renders an argument as its name and type or the parts of its group, with `?` if optional and
+    /// `+` if repeatable.
     fn shown(argument: &Argument) -> String {
         let parts: Vec<String> = argument.parts.iter().map(shown).collect();
         let token = argument.token.map(|token| format!("{token}=")).unwrap_or_default();
@@ -449,7 +455,8 @@ mod tests {
         }
     }
 
-    /// The fewest words that an argument is, the first one of alternatives.
+    /// Returns the minimum number of words in an argument. For a choice, counts the first
+    /// alternative.
     fn words(argument: &Argument) -> usize {
         let mut parts = argument.parts.iter().map(words);
         let value = match argument.kind {

@@ -1,4 +1,4 @@
-//! Facts about RESP.
+//! Tests of the RESP command decoder, command table and encoder.
 
 extern crate std;
 
@@ -18,10 +18,10 @@ use super::table::{COMMANDS, Command, find};
 
 const LIMITS: Limits = limits(1 << 20);
 
-/// What a connection's bytes mean: the commands, and the error that ends them.
+/// The decoded commands, and the error that stopped decoding, if any.
 type Meaning = (Vec<Vec<Vec<u8>>>, Option<DecodeError>);
 
-/// Decodes `bytes` that arrive in pieces which end at `cuts`.
+/// Decodes `bytes`, delivered in pieces that end at `cuts`.
 fn decode_in_pieces(bytes: &[u8], cuts: &[usize], limits: Limits) -> Meaning {
     let (mut decoder, mut at, mut commands, mut ranges) = (Decoder::new(), 0, vec![], vec![]);
     for &cut in cuts.iter().chain([&bytes.len()]) {

@@ -1,4 +1,4 @@
-//! Facts about responses.
+//! Tests of the HTTP response decoder.
 
 extern crate std;
 
@@ -16,10 +16,11 @@ use super::{
 use crate::http::encode::Head;
 use crate::http::prefix_cache::RepeatAnswer;
 
-/// Status, framing, whether the connection stays, and content of each response.
+/// The status, framing, keep-alive flag and body of each response, then any error, then whether the
+/// connection may close.
 type Meaning = (Vec<(u16, Framing, bool, String)>, Option<ResponseError>, bool);
 
-/// Reads the responses in `bytes` that arrive in pieces which end at `cuts`; last whether it may end there.
+/// Decodes the responses in `bytes`, delivered in pieces that end at `cuts`.
 fn read_in_pieces(bytes: &[u8], cuts: &[usize], asked: Asked) -> Meaning {
     let (mut decoder, mut body, mut at) = (Decoder::new(), None::<Body>, 0);
     let mut read: Vec<(u16, Framing, bool, String)> = vec![];
@@ -58,7 +59,7 @@ fn read_in_pieces(bytes: &[u8], cuts: &[usize], asked: Asked) -> Meaning {
     (read, None, may_close)
 }
 
-/// The same however `bytes` are cut in two, byte by byte, and at random.
+/// Checks that the result is the same for every two-way split, byte by byte, and for random splits.
 fn check_splits(bytes: &[u8], asked: Asked, prng: &mut Prng) -> Meaning {
     let whole = read_in_pieces(bytes, &[], asked);
     for cut in 0..bytes.len() {
@@ -223,7 +224,7 @@ fn a_request_is_written_field_by_field() {
     assert_eq!(out, b"PUT /v1/keys/k HTTP/1.1\r\nhost: h\r\ncontent-length: 5\r\n\r\n");
 }
 
-/// The head of an answer with a value of this length and version.
+/// Returns a response head for a value with the given length and version.
 fn answer(len: usize, version: u64) -> String {
     format!(
         "HTTP/1.1 200 OK\r\ndate: Tue, 22 Dec 2026 15:01:29 GMT\r\ncontent-length: {len}\r\netag: \"{version}\"\r\ncache-control: max-age={version}\r\ncache-status: ringhold; hit; ttl={version}\r\n\r\n"

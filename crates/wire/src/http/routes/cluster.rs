@@ -1,15 +1,15 @@
-//! What the HTTP API says of the cluster.
+//! The cluster routes of the HTTP API.
 
 use super::{Body, KEY, Kind, Parameter, Route, field, path, query, read};
 
 const NODE: Parameter = path("id", "the number of the node, or its name");
-/// What a change of the cluster answers.
+/// The responses to a cluster change.
 const CHANGED: &[(u16, &str, Body)] = &[
     (200, "it is done", Body::Json("Operation")),
     (202, "it goes on: Location names the operation", Body::Json("Operation")),
 ];
 
-/// The routes below `/v1/cluster`.
+/// The routes under `/v1/cluster`, and `/v1/hotkeys`.
 pub(super) const ROUTES: [Route; 19] = [
     Route {
         parameters: &[

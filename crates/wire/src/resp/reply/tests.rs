@@ -1,4 +1,4 @@
-//! Facts about replies.
+//! Tests of the RESP reply decoder.
 
 extern crate std;
 
@@ -16,10 +16,10 @@ use crate::resp::encode::Encoder;
 
 const LIMITS: Limits = Limits { bulk_len_max: 1 << 20, elements_max: 1000 };
 
-/// The replies, each as its items, and the error that ends them.
+/// The items of each decoded reply, and the error that stopped decoding, if any.
 type Meaning = (Vec<String>, Option<ReplyError>);
 
-/// Decodes `bytes` that arrive in pieces which end at `cuts`.
+/// Decodes `bytes`, delivered in pieces that end at `cuts`.
 fn decode_in_pieces(bytes: &[u8], cuts: &[usize]) -> Meaning {
     let (mut decoder, mut at, mut replies) = (Decoder::new(LIMITS), 0, vec![]);
     for &cut in cuts.iter().chain([&bytes.len()]) {
@@ -43,7 +43,7 @@ fn decode_in_pieces(bytes: &[u8], cuts: &[usize]) -> Meaning {
     (replies, None)
 }
 
-/// The same however `bytes` are cut in two, byte by byte, and at random.
+/// Checks that the result is the same for every two-way split, byte by byte, and for random splits.
 fn check_splits(bytes: &[u8], prng: &mut Prng) -> Meaning {
     let whole = decode_in_pieces(bytes, &[]);
     for cut in 0..bytes.len() {
@@ -165,7 +165,7 @@ fn lines_without_an_end_are_refused() {
     }
 }
 
-/// Appends a reply of any kind that an encoder can word.
+/// Appends a random reply of any type that the encoder supports.
 fn any_reply(encoder: &mut Encoder<'_>, prng: &mut Prng, depth: u64) {
     let mut bytes =
         |len| -> Vec<u8> { (0..len).map(|_| prng.next_u64().to_le_bytes()[0]).collect() };
