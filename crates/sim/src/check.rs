@@ -1,15 +1,18 @@
-//! Is the history that the clients saw possible at all? One check per key, fast enough for every seed.
+//! Checks that the history observed by clients is linearizable. The check runs per key and is fast
+//! enough for every seed.
 //!
-//! A history is *linearizable* (Herlihy and Wing, TOPLAS 1990) if each operation can be given one moment between its
-//! invocation and its response such that the operations, executed alone in that order, answer as they did. Per key this
-//! is searched for ([`search`]); keys are independent (locality, section 3.2 of that paper). Generations of a slot are
-//! histories of their own, each beginning empty ([`acts`] splits them), and may not go back in real time; versions name
-//! values and may not go back either ([`order`]).
+//! A history is *linearizable* (Herlihy and Wing, TOPLAS 1990) if each operation can be assigned a
+//! point between its invocation and its response such that executing the operations sequentially in
+//! that order gives the same replies. [`search`] looks for such an order for each key, because keys
+//! are independent (locality, section 3.2 of that paper). Each generation of a slot is a separate
+//! history that starts empty ([`per_key`] splits them). Generations and versions must not decrease
+//! in real time, and each version identifies one value ([`order`]).
 //!
-//! A key with a time to live, or in a space that evicts, may vanish at any moment from a given one on, without anybody
-//! asking; once gone only a write brings it back.
+//! A key that has a TTL, or belongs to a namespace with eviction, may disappear at any time after a
+//! given moment without a client operation. Once it is gone, only a write brings it back.
 //!
-//! An operation on several keys is an act on each of them; that those of one slot happen together is checked by [`atomic`].
+//! A multi-key operation counts as one operation on each of its keys. [`atomic`] checks that the
+//! keys of one slot change together.
 
 pub mod atomic;
 pub mod near_cache;
@@ -29,26 +32,28 @@ use crate::check::per_key::{KeyHistory, Timed};
 use crate::check::search::Verdict;
 use crate::history::History;
 
-/// Something that must not happen.
+/// A violation found by a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Anomaly {
-    /// Which check failed: a short name that stays the same while a seed is minimized.
+    /// Short name of the failed check. It stays the same while a seed is minimized.
     pub kind: &'static str,
-    /// What was seen, for people.
+    /// Human-readable description of the violation.
     pub text: String,
 }
 
-/// Steps of the search per key and generation, beyond which it gives up.
+/// Maximum number of search steps per key and generation before the search gives up.
 pub const STEPS_MAX: u64 = 20_000_000;
-/// Acts shown before the one that cannot be explained.
+/// Maximum number of completed operations printed for a history that is not linearizable.
 const SHOWN_MAX: usize = 16;
 
 /// Checks every key of a history.
 ///
 /// # Errors
 ///
-/// The first anomaly, by key: `not-linearizable`, `generation-back`, `value-in-two-generations`, `version-back`,
-/// `version-of-two-values`, `fractured-read` ([`atomic`]), `stale` ([`recalled`]), or `undecided` when a search took more than [`STEPS_MAX`] steps.
+/// Returns the first anomaly in key order: `not-linearizable`, `generation-back`,
+/// `value-in-two-generations`, `version-back`, `version-of-two-values`, `fractured-read`
+/// ([`atomic`]), `stale` ([`near_cache`]), or `undecided` if a search took more than [`STEPS_MAX`]
+/// steps.
 pub fn check(history: &History) -> Result<(), Anomaly> {
     let excused = (!history.tenures.is_empty()).then(|| relaxed::excused(history));
     let history = excused.as_ref().unwrap_or(history);
@@ -74,7 +79,8 @@ pub fn check(history: &History) -> Result<(), Anomaly> {
     near_cache::check(history)
 }
 
-/// The shortest beginning of the history that is impossible, its last acts.
+/// Finds the shortest prefix of the history that is not linearizable and formats its last
+/// operations.
 fn explain(key: &KeyHistory, generation: u64, acts: &[Timed]) -> String {
     let mut ends: Vec<u64> =
         acts.iter().map(|act| act.returned.0).filter(|&at| at != u64::MAX).collect();

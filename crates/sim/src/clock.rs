@@ -1,8 +1,9 @@
-//! A host's clocks: what a machine is told for a moment of true time.
+//! Simulated host clocks, which map true time to the time that a machine reads.
 //!
-//! The monotonic clock runs from an arbitrary origin at a rate within ±[`RATE_MAX_PPM`] of true time; the rate
-//! may change. It runs on while the process is paused, as `CLOCK_BOOTTIME` does. The wall clock runs along with it from
-//! an offset that may jump either way; a process is given a [`NodeClock`] of both, as at the real edge.
+//! The monotonic clock starts at an arbitrary origin and runs within ±[`RATE_MAX_PPM`] of true
+//! time, at a rate that may change. Like `CLOCK_BOOTTIME`, it keeps running while the process is
+//! paused. The wall clock follows the monotonic clock at an offset that may jump in either
+//! direction. As in production, a process reads both through a [`NodeClock`].
 
 use ringhold_types::clock::NodeClock;
 use ringhold_types::prng::Prng;
@@ -11,27 +12,27 @@ use ringhold_types::time::{Duration, Instant, Now};
 use crate::machine::HostId;
 use crate::time::{Moment, SECOND};
 
-/// The largest deviation from true time that the protocols assume, in parts per million.
+/// Maximum clock drift that the protocols assume, in parts per million.
 pub const RATE_MAX_PPM: u32 = 40_000;
 
 const PER_MILLION: u64 = 1_000_000;
 
-/// The clocks of one host.
+/// The monotonic clock and wall clock of one host.
 #[derive(Clone, Debug)]
 pub struct HostClock {
-    /// True time and local time of the last change of rate.
+    /// True time of the last rate change. `base_local` is the local time at that point.
     base: Moment,
     base_local: u64,
-    /// Local nanoseconds per million true ones.
+    /// Local nanoseconds per million true nanoseconds.
     rate: u64,
-    /// Wall time when the local clock shows 0, in microseconds since 1970; may be far off.
+    /// Wall time at local time 0, in microseconds since the Unix epoch. May be far from the truth.
     wall_offset: u64,
-    /// The living process's, once it was read.
+    /// Clock of the running process, created on its first read.
     node: Option<NodeClock>,
 }
 
 impl HostClock {
-    /// A clock that runs true, from local time 0 and a wall clock of `wall_micros`.
+    /// Creates a clock without drift that starts at local time 0 and wall time `wall_micros`.
     #[must_use]
     pub fn exact(wall_micros: u64) -> Self {
         Self {
@@ -43,7 +44,8 @@ impl HostClock {
         }
     }
 
-    /// A clock with a random origin (up to 30 days of uptime) and a wall clock some 100 ms off 2026.
+    /// Creates a clock with a random uptime of up to 30 days and a wall time within 100 ms of the
+    /// start of 2026.
     #[must_use]
     pub fn drawn(prng: &mut Prng) -> Self {
         let base_local = prng.below(30 * 86_400 * SECOND);
@@ -52,11 +54,11 @@ impl HostClock {
         Self { base: Moment::ZERO, base_local, rate: 1_000_000, wall_offset, node: None }
     }
 
-    /// Lets the clock run at `rate_ppm` (1,000,000: true) from `at` on.
+    /// Sets the clock rate to `rate_ppm` from time `at` on. A rate of 1,000,000 means no drift.
     ///
     /// # Panics
     ///
-    /// When the rate is further from true than [`RATE_MAX_PPM`] would allow twice over.
+    /// Panics if the drift is more than twice [`RATE_MAX_PPM`].
     pub fn set_rate(&mut self, at: Moment, rate_ppm: u32) {
         assert!(rate_ppm.abs_diff(1_000_000) <= 2 * RATE_MAX_PPM, "a clock, if a bad one");
         self.base_local = self.local(at).0;
@@ -64,26 +66,27 @@ impl HostClock {
         self.rate = u64::from(rate_ppm);
     }
 
-    /// Moves the wall clock by `micros`; the monotonic clock does not notice.
+    /// Steps the wall clock by `micros`. The monotonic clock is unaffected.
     pub fn jump_wall(&mut self, micros: i64) {
         self.wall_offset = self.wall_offset.saturating_add_signed(micros);
     }
 
-    /// A new process: it begins with what the wall clock shows.
+    /// Resets the process clock, so that a new process starts from the host's current wall time.
     pub fn process_started(&mut self) {
         self.node = None;
     }
 
-    /// The monotonic clock at a moment not before the last change of rate.
+    /// Returns the monotonic time at `at`, which must not precede the last rate change.
     #[must_use]
     pub fn local(&self, at: Moment) -> Instant {
         let passed = at.0 - self.base.0;
-        // Whole millions and the rest apart: the products have room, and no bits are lost.
+        // Scale whole millions and the remainder separately to avoid overflow and loss of
+        // precision.
         let (whole, rest) = (passed / PER_MILLION, passed % PER_MILLION);
         Instant(self.base_local + whole * self.rate + rest * self.rate / PER_MILLION)
     }
 
-    /// Both clocks, as the process reads them.
+    /// Reads both clocks as the process sees them.
     pub fn read(&mut self, at: Moment) -> Now {
         let boot_nanos = self.local(at).0;
         let wall_nanos = self.wall_offset * 1000 + boot_nanos;
@@ -91,8 +94,8 @@ impl HostClock {
         node.read(boot_nanos, wall_nanos)
     }
 
-    /// The first moment at which the monotonic clock shows `local` or more, if the rate stays; not before
-    /// the last change of rate.
+    /// Returns the first true time at which the monotonic clock reaches `local` at its current
+    /// rate. The result never precedes the last rate change.
     #[must_use]
     pub fn when(&self, local: Instant) -> Moment {
         let ahead = local.0.saturating_sub(self.base_local);
@@ -103,20 +106,23 @@ impl HostClock {
     }
 }
 
-/// How far the clocks of nodes were apart in the course of a run: what entries with a time to live may die early by, since
-/// the clock of a slot goes on with another node's.
+/// Tracks the skew between node clocks during a run.
+///
+/// An entry with a TTL may expire early by this much, because a slot's clock continues on another
+/// node when its primary changes.
 #[derive(Clone, Debug, Default)]
 pub struct Spread {
-    /// What the clock of each node was last ahead of true time by, in microseconds since 1970; by the node's host.
+    /// Latest offset of each node's wall clock from true time, in microseconds, indexed by host.
     nodes: Vec<Option<i64>>,
-    /// The least of them from each moment on.
+    /// The minimum offset, recorded whenever it changes.
     least: Vec<(Moment, i64)>,
-    /// The greatest until each moment. A slot keeps what it was once told, so this does not go back.
+    /// The running maximum offset. It never decreases, because a slot keeps the latest time it has
+    /// seen.
     greatest: Vec<(Moment, i64)>,
 }
 
 impl Spread {
-    /// Notes what the clock of a node says.
+    /// Records a reading of a node's clock.
     pub fn note(&mut self, node: HostId, at: Moment, now: Now) {
         let ahead = now.unix_micros.cast_signed() - (at.0 / 1000).cast_signed();
         if self.nodes.len() <= node.idx() {
@@ -134,7 +140,7 @@ impl Spread {
         }
     }
 
-    /// How far a clock may have been ahead until `to` of one that somebody was told by since `from`.
+    /// Returns how far any clock up to `to` may have been ahead of any clock in use since `from`.
     #[must_use]
     pub fn between(&self, from: Moment, to: Moment) -> Duration {
         let until = |list: &[(Moment, i64)], at| list.partition_point(|known| known.0 <= at);

@@ -1,13 +1,17 @@
-//! Is a write of several keys of one slot seen whole? (Read atomicity: Bailis and others, SIGMOD 2014.)
+//! Checks that a multi-key write within one slot is observed atomically (read atomicity: Bailis et
+//! al., SIGMOD 2014).
 //!
-//! A read of several keys that sees one value of such a write comes after the whole write. So in each other key of the write it sees the
-//! write's value, or what a *later* operation left. It is *fractured* if that operation cannot be later: it returned before the write was invoked,
-//! or a read has shown it to be the earlier of the two. Writes in doubt are included: they happen whole or not at all.
+//! A multi-key read that sees one value of such a write is ordered after the entire write. For
+//! every other key of the write, the read must therefore see the write's value or the result of a
+//! *later* operation. The read is *fractured* if that operation cannot be later: either it returned
+//! before the write was invoked, or another read showed it to be the earlier of the two. In-doubt
+//! writes are checked too, because they apply entirely or not at all.
 //!
-//! One exception: a write that runs out of memory halfway is not rolled back. `MSET` then answers `INDOUBT`, and `EXEC` has errors among its
-//! replies. So from the moment that memory is tight only acknowledged writes are judged.
+//! There is one exception. A write that runs out of memory halfway is not rolled back: `MSET`
+//! replies `INDOUBT`, and `EXEC` has errors among its replies. Once memory is tight, only
+//! acknowledged writes are checked.
 //!
-//! Left out: a search for one order of all operations of a slot.
+//! This module does not search for a single order of all operations on a slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,15 +20,15 @@ use crate::check::per_key::{Act, KeyHistory};
 use crate::history::{History, Key, Operation, Outcome, Record, Value};
 use crate::workload::GROUP_LEN;
 
-/// Checks every `GetMany`; `keys` is the history split by key, in the order of the keys.
+/// Checks every `GetMany`. `keys` is the history split by key and sorted by key.
 ///
 /// # Errors
 ///
-/// `fractured-read`.
+/// Returns `fractured-read` if a read saw only part of a write.
 pub fn check(history: &History, keys: &[KeyHistory]) -> Result<(), Anomaly> {
     let records = history.records();
     let writers = writers(records);
-    // Pairs of writes that were seen in this order.
+    // Pairs of writes that a read has shown to be in this order.
     let mut ordered = BTreeSet::new();
     for read in records.iter().filter(|record| matches!(record.outcome, Outcome::Done(_))) {
         let seen = || read.operation.keys().zip(read.values.iter().copied());
@@ -56,7 +60,7 @@ pub fn check(history: &History, keys: &[KeyHistory]) -> Result<(), Anomaly> {
     Ok(())
 }
 
-/// The record that each value comes from.
+/// Maps each written value to the index of the record that wrote it.
 fn writers(records: &[Record]) -> BTreeMap<Value, usize> {
     let mut writers = Vec::new();
     for (idx, record) in records.iter().enumerate() {
@@ -74,14 +78,14 @@ fn writers(records: &[Record]) -> BTreeMap<Value, usize> {
     writers.into_iter().collect()
 }
 
-/// What a `SetMany` within one slot writes; nothing of other operations.
+/// Returns the pairs of a `SetMany` whose keys share one slot, or nothing for other operations.
 fn pairs_in_one_slot(operation: &Operation) -> &[(Key, Value)] {
     let Operation::SetMany(pairs) = operation else { return &[] };
     let is_in_one = pairs.iter().all(|pair| pair.0.0 / GROUP_LEN == pairs[0].0.0 / GROUP_LEN);
     if is_in_one { pairs } else { &[] }
 }
 
-/// Whether a key may have been deleted, or have vanished, after `write` and before `read`.
+/// Returns whether `key` may have been deleted, expired or evicted between `write` and `read`.
 fn may_go_between(keys: &[KeyHistory], key: Key, write: &Record, read: &Record) -> bool {
     let idx = keys.binary_search_by_key(&key, |it| it.key).expect("it was read");
     let acts = keys[idx].entries.iter().map(|entry| &entry.timed);

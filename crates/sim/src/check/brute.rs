@@ -1,21 +1,23 @@
-//! The naive twin of the search: tries every order of every choice of acts in doubt.
+//! Brute-force reference for the linearizability search. It tries every order of every subset of
+//! the in-doubt operations.
 
 use crate::check::per_key::Timed;
 use crate::check::search::State;
 use crate::time::Moment;
 
-/// Whether an order explains the acts. Exponential.
+/// Returns whether any order of the operations is valid. Takes exponential time.
 pub(crate) fn linearizable(acts: &[Timed]) -> bool {
     explains(acts, &mut vec![false; acts.len()], State::ABSENT, 0)
 }
 
-/// Whether the acts that are not done can follow, each at a moment not before `from`.
+/// Returns whether the remaining operations can be linearized from `state`, each no earlier than
+/// `from`.
 fn explains(acts: &[Timed], done: &mut [bool], state: State, from: u64) -> bool {
     let is_open = |idx: &usize| !done[*idx] && acts[*idx].returned != Moment::NEVER;
     if (0..acts.len()).filter(is_open).count() == 0 {
         return true;
     }
-    // The key vanishes: at the earliest moment that is left.
+    // Try letting the key expire or be evicted at the earliest possible time.
     if state.value != 0 && state.vanishes_from != u64::MAX {
         let at = from.max(state.vanishes_from);
         let fits = (0..acts.len()).filter(is_open).all(|idx| acts[idx].returned.0 >= at);

@@ -1,9 +1,12 @@
-//! Was what clients had kept as new as they said?
+//! Checks that near-cache hits stay within their staleness bound.
 //!
-//! A value that is used without a request must have been the newest at some time within a bound before. So it is as if it had been read in that time: such reads are put into
-//! the history of their key, which must still be possible. Of the uses of one value that was read once only the last is looked at, which asks for most.
+//! A value served from a near cache must have been the newest at some time within the bound. A hit
+//! is therefore equivalent to a read that spans that interval. Such reads are added to the key's
+//! history, which must remain linearizable. Only the last hit on each cached value is checked,
+//! because it is the strictest.
 //!
-//! A client measures the bound by its own clock: by true time it may be longer by what a clock may be slow.
+//! A client measures the bound on its own clock. In true time the bound is longer by the maximum
+//! clock drift.
 
 use ringhold_cluster::timing::DRIFT_THOUSANDTHS;
 use ringhold_types::time::Duration;
@@ -14,11 +17,12 @@ use crate::check::{Anomaly, STEPS_MAX, explain};
 use crate::history::{History, Recalled};
 use crate::time::{Moment, nanos};
 
-/// Checks every key of which a value was used again.
+/// Checks every key that had a near-cache hit.
 ///
 /// # Errors
 ///
-/// `stale`: a value had been overwritten for too long. `undecided` when a search took too many steps.
+/// Returns `stale` if a value was used too long after it was overwritten, or `undecided` if a
+/// search exceeded its step limit.
 pub fn check(history: &History) -> Result<(), Anomaly> {
     if history.recalled().next().is_none() {
         return Ok(());
@@ -44,7 +48,7 @@ pub fn check(history: &History) -> Result<(), Anomaly> {
     Ok(())
 }
 
-/// The use of a value as a read that took as long as it may have been old.
+/// Converts a cache hit to a read that spans the allowed staleness.
 fn entry(recalled: &Recalled, generation: Option<u64>) -> Entry {
     let invoked = Moment(recalled.at.0.saturating_sub(nanos(by_true_time(recalled.within))));
     let act = Act::Read(recalled.value);
@@ -52,7 +56,7 @@ fn entry(recalled: &Recalled, generation: Option<u64>) -> Entry {
     Entry { timed, generation, version: 0 }
 }
 
-/// The longest time in which a client's clock shows `within`.
+/// Returns the longest true duration that a client's clock can measure as `within`.
 fn by_true_time(within: Duration) -> Duration {
     let nanos = within.as_nanos() * 1000 / (1000 - DRIFT_THOUSANDTHS) + 1;
     Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))

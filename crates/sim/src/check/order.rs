@@ -1,8 +1,9 @@
-//! What must not go back in real time: a slot's generation, an entry's version.
+//! Checks that slot generations and entry versions never decrease in real time.
 //!
-//! If one operation returned before another was invoked, the second sees no earlier generation and, of the same key, no earlier
-//! version; a write's version is later than every version that was known before it was asked for. A version stands
-//! for one value. When a slot is reset no copy is left that knows its versions, and the order begins anew.
+//! If one operation returned before another was invoked, the second must not see an earlier
+//! generation, nor an earlier version of the same key. A write's version is greater than every
+//! version observed before the write was invoked. A version identifies one value. After a slot is
+//! reset, no replica remembers its versions, so the version order starts over.
 
 use std::collections::BTreeMap;
 
@@ -10,11 +11,11 @@ use crate::check::Anomaly;
 use crate::check::per_key::{Act, Entry, KeyHistory};
 use crate::history::Value;
 
-/// Checks the orders of one key. O(n log n).
+/// Checks the generation and version order of one key in O(n log n).
 ///
 /// # Errors
 ///
-/// `generation-back`, `version-back` or `version-of-two-values`.
+/// Returns `generation-back`, `version-back` or `version-of-two-values`.
 pub fn check(key: &KeyHistory) -> Result<(), Anomaly> {
     let answered = || key.entries.iter().filter(|entry| entry.generation.is_some());
     let mut by_invocation: Vec<&Entry> = answered().collect();
@@ -23,7 +24,7 @@ pub fn check(key: &KeyHistory) -> Result<(), Anomaly> {
     by_return.sort_by_key(|entry| entry.timed.returned);
     let mut known = by_return.into_iter().peekable();
     let mut generation = 0;
-    // The greatest version that was known of what was asked for after so many resets.
+    // Highest version observed so far, indexed by the number of resets before the invocation.
     let mut versions = vec![0; key.resets.len() + 1];
     let resets_by = |at| key.resets.partition_point(|&reset| reset <= at);
     let mut values: BTreeMap<u64, Value> = BTreeMap::new();

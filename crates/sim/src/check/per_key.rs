@@ -1,4 +1,4 @@
-//! From operations on many keys to acts on one: what the search works on.
+//! Splits a history into single-key operations, the input of the linearizability search.
 
 use std::collections::BTreeMap;
 
@@ -8,38 +8,38 @@ use crate::check::Anomaly;
 use crate::history::{History, Key, Operation, Outcome, Record, Reply, Value};
 use crate::time::Moment;
 
-/// What one operation did to one key.
+/// The effect of one operation on one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Act {
-    /// Saw a value, or that the key is absent.
+    /// Read a value, or found the key absent.
     Read(Value),
     /// Wrote a value.
     Write(Value),
-    /// Deleted the key; whether it was there, if that was told.
+    /// Deleted the key. Holds whether the key existed, if a reply arrived.
     Delete(Option<bool>),
-    /// Found the first value and wrote the second.
+    /// Found the first value and replaced it with the second.
     Cas(Value, Value),
-    /// Found something other than this.
+    /// Failed a compare-and-set because the key did not hold this value.
     CasRefused(Value),
-    /// Added one and was told the sum, if anything.
+    /// Incremented the key. Holds the new value, if a reply arrived.
     Incr(Option<Value>),
 }
 
-/// An act with the time in which it took effect.
+/// A single-key operation and the interval in which it took effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timed {
-    /// What.
     pub act: Act,
-    /// Not before this.
+    /// Earliest time at which the operation can have taken effect.
     pub invoked: Moment,
-    /// Not after this; [`Moment::NEVER`]: at any time, or not at all.
+    /// Latest time at which the operation can have taken effect. [`Moment::NEVER`] means that it is
+    /// in doubt and may take effect at any time or not at all.
     pub returned: Moment,
-    /// What it wrote may vanish from this moment on.
+    /// Time from which the written value may be expired, evicted or lost in a slot reset.
     pub vanishes_from: Moment,
 }
 
 impl Timed {
-    /// The value it writes, if it is a write of a given value.
+    /// Returns the value written by a plain write or a successful compare-and-set.
     #[must_use]
     pub(crate) fn written(&self) -> Option<Value> {
         match self.act {
@@ -48,7 +48,8 @@ impl Timed {
         }
     }
 
-    /// The act as it was known at a moment: not at all, without its answer, or whole.
+    /// Returns the operation as it was known at time `end`: not started (`None`), in doubt, or
+    /// complete. A read that has not returned is also `None`.
     #[must_use]
     pub(crate) fn known_at(&self, end: u64) -> Option<Self> {
         if self.invoked.0 > end {
@@ -90,44 +91,44 @@ impl core::fmt::Display for Timed {
     }
 }
 
-/// One act and what its reply said about order.
+/// A single-key operation with the ordering information from its reply.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry {
-    /// The act.
     pub timed: Timed,
-    /// The generation that answered; `None` in doubt.
+    /// Slot generation in the reply, or `None` if the operation is in doubt.
     pub generation: Option<u64>,
-    /// The version of the entry read or written; 0 when none was told.
+    /// Version of the entry that was read or written, or 0 if the reply had none.
     pub version: u64,
 }
 
-/// Everything that was done to one key, in the order of invocation.
+/// All operations on one key, in invocation order.
 #[derive(Clone, Debug)]
 pub struct KeyHistory {
-    /// The key.
     pub key: Key,
-    /// Its acts.
     pub entries: Vec<Entry>,
-    /// When its slot was reset, as far as replies do not tell.
+    /// Times of the slot resets that replies do not report.
     pub resets: Vec<Moment>,
 }
 
-/// A node's clock runs at most this much faster than true time, in hundredths: 4 for its rate and 1 for its slewing.
+/// Maximum percentage by which a node's clock runs faster than true time: 4 for drift and 1 for
+/// slewing.
 const CLOCK_FAST_PERCENT: u32 = 5;
-/// Deadlines and clocks are compared in whole units of this.
+/// Granularity at which deadlines are compared with clocks.
 const DEADLINE_UNIT: Duration = Duration::from_millis(1);
-/// An answer that comes later than this says no more of when a write took effect.
+/// Maximum assumed delay from the invocation of a write until it takes effect, even if the reply
+/// comes later.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// The first moment at which an entry written with this time to live may be gone: its deadline was set by one node's
-/// clock, and may be judged by another's.
+/// Returns the earliest time at which an entry written with `ttl` may have expired. One node's
+/// clock sets the deadline, and another node's clock may evaluate it.
 fn expires(history: &History, record: &Record, ttl: Duration) -> Moment {
     let written = record.returned.min(record.invoked.after(ANSWER_MAX));
     let early = history.clocks.between(record.invoked, written.after(ttl)) + DEADLINE_UNIT;
     record.invoked.after(ttl.saturating_sub(early) * 100 / (100 + CLOCK_FAST_PERCENT))
 }
 
-/// Splits a history by key. What was certainly not executed and reads without an answer say nothing and are left out.
+/// Splits a history by key. Operations that were certainly not executed and reads without a reply
+/// carry no information and are dropped.
 #[must_use]
 pub fn split(history: &History) -> Vec<KeyHistory> {
     let mut keys: BTreeMap<Key, Vec<Entry>> = BTreeMap::new();
@@ -193,12 +194,15 @@ fn entry(record: &Record, reply: Option<Reply>, act: Act, vanishes_from: Moment)
     }
 }
 
-/// The acts of each generation. A write in doubt belongs to the generation that saw its value; one whose value nobody saw,
-/// and deletions and increments in doubt, may belong to any.
+/// Groups the operations of a key by slot generation.
+///
+/// An in-doubt write belongs to the generation in which its value was observed. In-doubt writes
+/// whose value was never observed, and in-doubt deletes and increments, may belong to any
+/// generation.
 ///
 /// # Errors
 ///
-/// `value-in-two-generations` when a reset slot still showed a value from before.
+/// Returns `value-in-two-generations` if a value survived a slot reset.
 pub fn generations(key: &KeyHistory) -> Result<Vec<(u64, Vec<Timed>)>, Anomaly> {
     let mut split: BTreeMap<u64, Vec<Timed>> = BTreeMap::new();
     for entry in &key.entries {
@@ -207,7 +211,7 @@ pub fn generations(key: &KeyHistory) -> Result<Vec<(u64, Vec<Timed>)>, Anomaly> 
         }
     }
     if split.len() <= 1 {
-        // The common case, without looking at values: what is in doubt belongs here.
+        // Common case: with a single generation, all in-doubt operations belong to it.
         let generation = split.keys().next().copied().unwrap_or(0);
         return Ok(vec![(generation, key.entries.iter().map(|entry| entry.timed).collect())]);
     }
@@ -217,7 +221,8 @@ pub fn generations(key: &KeyHistory) -> Result<Vec<(u64, Vec<Timed>)>, Anomaly> 
             Act::Write(value) | Act::Cas(_, value) => {
                 match homes.get(&value).and_then(|home| split.get_mut(home)) {
                     Some(acts) => acts.push(entry.timed),
-                    // Only a deletion, an increment or a refusal may have met it, which do not tell what they saw.
+                    // Only a delete, an increment or a failed compare-and-set can have seen this
+                    // value, and those do not report the value they saw.
                     None => split.values_mut().for_each(|acts| acts.push(entry.timed)),
                 }
             }
@@ -233,7 +238,7 @@ pub fn generations(key: &KeyHistory) -> Result<Vec<(u64, Vec<Timed>)>, Anomaly> 
     Ok(split.into_iter().collect())
 }
 
-/// The generation in which each value was seen or acknowledged.
+/// Maps each value to the generation in which it was read or acknowledged.
 fn homes(key: &KeyHistory) -> Result<BTreeMap<Value, u64>, Anomaly> {
     let has_counters = key.entries.iter().any(|entry| matches!(entry.timed.act, Act::Incr(_)));
     let mut homes = BTreeMap::new();

@@ -1,10 +1,14 @@
-//! What a relaxed namespace promises: it is linearizable, with two exceptions when a primary is replaced by a failover.
+//! Checks the guarantees of a relaxed namespace: linearizability, with two exceptions when a
+//! failover replaces a primary.
 //!
-//! - **Loss.** What the old primary acknowledged within [`LAG`] of the first operation that its successor lacks may be lost.
-//! - **Stale reads.** Until the old primary stops serving, and for [`STALE`] at most, a read may see the state as of the failover.
+//! - **Loss.** Writes that the old primary acknowledged within [`LAG`] of the first operation
+//!   missing from its successor may be lost.
+//! - **Stale reads.** Until the old primary stops serving, and for at most [`STALE`], a read may
+//!   return the state as of the failover.
 //!
-//! Replies do not say which primary they are of, so nodes tell their [`Tenures`]. [`excused`] takes exactly these two exceptions out of a
-//! history; what is left is checked like that of a strict namespace. A hand-over excuses nothing.
+//! Replies do not identify the primary that sent them, so nodes report their [`Tenures`].
+//! [`excused`] removes exactly these two exceptions from a history, and the rest is checked as for
+//! a strict namespace. Neither exception applies to a hand-over.
 
 use std::collections::BTreeMap;
 
@@ -16,40 +20,41 @@ use crate::machine::HostId;
 use crate::time::Moment;
 use crate::workload::GROUP_LEN;
 
-/// The promised 10 ms, by a clock that is 4 % slow.
+/// The guaranteed loss window of 10 ms, as measured by a clock that runs 4% slow.
 pub const LAG: Duration = Duration::from_micros(10_417);
-/// The promised ten seconds, by such a clock.
+/// The guaranteed staleness bound of 10 s, as measured by a clock that runs 4% slow.
 pub const STALE: Duration = Duration::from_millis(10_417);
 
-/// The state of a primary that serves.
+/// The state of a serving primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Serving {
-    /// The slot's generation.
+    /// Generation of the slot.
     pub generation: u64,
-    /// Its epoch.
+    /// Epoch of the slot.
     pub epoch: u64,
-    /// Whether that began with a hand-over.
+    /// Whether the epoch began with a hand-over.
     pub is_clean: bool,
-    /// Its last operation.
+    /// Sequence number of the last operation in the log.
     pub seq: u64,
 }
 
-/// The time in which one primary served a slot.
+/// The period during which one primary served a slot.
 #[derive(Clone, Debug)]
 struct Tenure {
     host: HostId,
     first: Serving,
     from: Moment,
     until: Moment,
-    /// When its log grew, and up to which operation.
+    /// Each time at which the log grew, with the last sequence number at that time.
     appended: Vec<(Moment, u64)>,
 }
 
-/// The primaries of each group of keys, by group and epoch; empty where nothing is relaxed.
+/// The primaries of each key group, indexed by group and epoch. Empty unless the namespace is
+/// relaxed.
 #[derive(Clone, Debug, Default)]
 pub struct Tenures(BTreeMap<(u32, u64), Tenure>);
 
-/// What one failover excuses, each from and until.
+/// The time intervals in which one failover allows lost writes and stale reads.
 #[derive(Debug)]
 struct Failover {
     lost: Option<[Moment; 2]>,
@@ -57,13 +62,14 @@ struct Failover {
 }
 
 impl Tenures {
-    /// Whether no node has told any.
+    /// Returns whether no node has reported a tenure.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// A host has begun to serve a group, or has appended to its log; `None`: it has stopped.
+    /// Records that a host started serving a key group or appended to its log. `None` records that
+    /// it stopped serving.
     pub fn note(&mut self, (host, group): (HostId, u32), serving: Option<Serving>, at: Moment) {
         for (_, tenure) in self.0.range_mut((group, 0)..(group + 1, 0)) {
             if tenure.host == host && serving.is_none_or(|it| it.epoch != tenure.first.epoch) {
@@ -75,7 +81,7 @@ impl Tenures {
         self.0.entry((group, first.epoch)).or_insert(new).appended.push((at, first.seq));
     }
 
-    /// The process of a host has ended.
+    /// Ends all tenures of a host whose process has exited.
     pub fn end(&mut self, host: HostId, at: Moment) {
         for tenure in self.0.values_mut().filter(|tenure| tenure.host == host) {
             tenure.until = tenure.until.min(at);
@@ -100,7 +106,8 @@ impl Tenures {
     }
 }
 
-/// The history in which what may be lost is in doubt, and a read that may be stale begins with the failover.
+/// Returns a copy of the history with the two exceptions applied. Writes that may be lost become in
+/// doubt, and reads that may be stale are extended back to the failover.
 #[must_use]
 pub fn excused(history: &History) -> History {
     let failovers = history.tenures.failovers();

@@ -1,21 +1,29 @@
-//! The search for an order: Wing and Gong ("Testing and verifying concurrent objects", JPDC 1993) with Lowe's memory of
-//! configurations ("Testing for linearizability", CCPE 2017) and the linked list of porcupine.
+//! The linearizability search: Wing and Gong ("Testing and verifying concurrent objects",
+//! JPDC 1993) with Lowe's memoization of configurations ("Testing for linearizability", CCPE 2017)
+//! and the linked list used by Porcupine.
 //!
-//! Invocations and responses stand in a list by time. An operation may come next if its invocation is before the first
-//! response left in the list; then both its places are taken out and the rest is searched. A configuration (which operations are
-//! done, what the key holds) that was seen before is not searched again. The set of done operations is known by a 128-bit
-//! sum of random words (Zobrist): two sets with one sum are never met in practice (chance 2⁻¹²⁸ a pair), and nothing is
-//! copied per step.
+//! Invocations and responses are kept in a list ordered by time. An operation can be linearized
+//! next if its invocation precedes the first response in the list. Both of its list nodes are then
+//! removed, and the search continues with the rest. A configuration (the set of linearized
+//! operations and the key's state) is visited only once. The set is represented by a 128-bit
+//! Zobrist hash, so nothing is copied per step, and collisions do not occur in practice
+//! (probability 2⁻¹²⁸ per pair).
 //!
-//! Acts in doubt may stay undone. A write in doubt that nobody can have noticed is left out first, and of acts in doubt that are
-//! the same but for their time the earlier is taken first: without these two rules each act in doubt would double the work. A key may *vanish* from the moment its value says: right before an act, if that moment is before
-//! every response left. Vanishing later than possible is never worse than earlier, because nobody looks in between.
+//! In-doubt operations need not be linearized. Two rules keep each of them from doubling the work:
+//! in-doubt writes that no client can have observed are removed up front, and in-doubt operations
+//! that differ only in time are linearized earliest first.
 //!
-//! Two more rules lose no order. An act that only observes, and agrees with what the key holds, is taken at once and nothing else is
-//! tried: any order stays valid when it is moved to the front. An act in doubt is neither taken where it changes nothing nor overwritten
-//! unobserved: any order stays valid without it.
+//! A key may *vanish* (expire or be evicted) from the time recorded with its value. The search lets
+//! it vanish immediately before an operation, if that time precedes every remaining response.
+//! Delaying it this way loses no valid order, because no operation observes the key in between.
 //!
-//! Cost: O(n) steps for a history without doubt and with few operations at a time; exponential at worst, so bounded.
+//! Two more rules prune the search without losing a valid order. An operation that only observes,
+//! and matches the current state, is linearized at once with no alternatives: a valid order stays
+//! valid when that operation moves to the front. An in-doubt operation is not linearized where it
+//! changes nothing or would be overwritten unobserved: a valid order stays valid without it.
+//!
+//! The search takes O(n) steps for a history with little concurrency and no in-doubt operations.
+//! The worst case is exponential, so the number of steps is limited.
 
 use core::cmp::Reverse;
 use core::hash::{BuildHasherDefault, Hasher};
@@ -28,29 +36,30 @@ use crate::digest::mixed;
 use crate::history::Value;
 use crate::time::Moment;
 
-/// The answer.
+/// The result of a search.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// There is an order.
+    /// The history is linearizable.
     Yes,
-    /// There is none.
+    /// The history is not linearizable.
     No,
-    /// The bound on steps was reached.
+    /// The search reached its step limit.
     Undecided,
 }
 
-/// What a key holds.
+/// The state of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct State {
     pub(crate) value: u64,
-    /// From when on it may vanish.
+    /// Time from which the value may vanish.
     pub(crate) vanishes_from: u64,
 }
 
 impl State {
     pub(crate) const ABSENT: Self = Self { value: 0, vanishes_from: u64::MAX };
 
-    /// What the key holds after an act, if the act answers so here.
+    /// Returns the state after an operation, or `None` if the operation's reply is impossible in
+    /// this state.
     pub(crate) fn after(self, timed: &Timed) -> Option<Self> {
         let written = |value: Value| Self { value: value.0, vanishes_from: timed.vanishes_from.0 };
         match timed.act {
@@ -72,20 +81,24 @@ impl State {
     }
 }
 
-/// Whether an order of the acts explains all their answers. The key begins absent.
+/// Searches for an order of the operations that is consistent with all replies. The key starts
+/// absent.
 #[must_use]
 pub fn linearizable(acts: &[Timed], steps_max: u64) -> Verdict {
     Search::new(pruned(acts)).run(steps_max)
 }
 
-/// Without writes in doubt that nobody can have noticed; those that somebody may have noticed only by the key's being
-/// there, or having changed, get one value: they are interchangeable.
+/// Removes in-doubt writes that no client can have observed.
+///
+/// Writes that can have been observed only through the key's presence, or through its having
+/// changed, are interchangeable. They all get the value [`UNSEEN`].
 fn pruned(acts: &[Timed]) -> Vec<Timed> {
     let mut kept = acts.to_vec();
     if kept.iter().any(|act| matches!(act.act, Act::Incr(_))) {
-        return kept; // sums are not unique: a write may be seen through them
+        return kept; // counter values are not unique, so they may reveal a write
     }
-    // Removing a write must not take away a chance to vanish: what it overwrote vanishes as early.
+    // Removing a write must not remove a chance for the key to vanish. A write is removed only if
+    // the value it overwrites can vanish at least as early.
     let latest = kept.iter().filter_map(|act| act.written().map(|_| act.vanishes_from)).max();
     let is_witnessed =
         kept.iter().any(|act| matches!(act.act, Act::Delete(Some(true)) | Act::CasRefused(_)));
@@ -118,11 +131,13 @@ fn pruned(acts: &[Timed]) -> Vec<Timed> {
     }
 }
 
-/// The one value of writes that nobody saw.
+/// The value shared by all writes that no client observed.
 const UNSEEN: Value = Value(u64::MAX);
 
-/// For each act in doubt, the one before it that is the same but for its time. An act may only be taken after that one:
-/// which of them took effect makes no difference, and the earlier one may wherever the later one may.
+/// Returns, for each in-doubt operation, the previous one that differs from it only in time.
+///
+/// An operation may be linearized only after that twin. It makes no difference which of the two
+/// took effect, and the earlier one fits wherever the later one does.
 fn twins(acts: &[Timed]) -> Vec<Option<usize>> {
     let mut last: BTreeMap<(Act, Moment), usize> = BTreeMap::new();
     let mut order: Vec<usize> = (0..acts.len()).collect();
@@ -137,7 +152,7 @@ fn twins(acts: &[Timed]) -> Vec<Option<usize>> {
     twins
 }
 
-/// A place in the list: an invocation or a response.
+/// A node of the linked list: an invocation or a response.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     at: u64,
@@ -147,7 +162,7 @@ struct Place {
     previous: usize,
 }
 
-/// A step that was taken, to be taken back.
+/// An undo record for one linearized operation.
 #[derive(Clone, Copy, Debug)]
 struct Taken {
     place: usize,
@@ -156,7 +171,7 @@ struct Taken {
 
 struct Search {
     acts: Vec<Timed>,
-    /// Place 0 is the head; the last one is the end.
+    /// The linked list. Index 0 is the head sentinel and the last element is the tail sentinel.
     places: Vec<Place>,
     response_of: Vec<usize>,
     zobrist: Vec<u128>,
@@ -173,7 +188,7 @@ struct Search {
 struct Configuration {
     done: u128,
     state: State,
-    /// Whether the last act was one in doubt.
+    /// Whether the last linearized operation was in doubt.
     is_after_doubt: bool,
 }
 
@@ -184,7 +199,7 @@ impl Search {
             marks.push((act.invoked.0, false, idx));
             marks.push((act.returned.0, true, idx));
         }
-        // An invocation at the moment of a response is concurrent with it: it stands before.
+        // An invocation at the same time as a response is concurrent with it, so it sorts first.
         marks.sort_unstable();
         let end = marks.len() + 1;
         let mut places = vec![Place { at: 0, is_response: false, act: 0, next: 1, previous: 0 }];
@@ -223,7 +238,8 @@ impl Search {
 
     fn run(&mut self, steps_max: u64) -> Verdict {
         let mut steps = 0;
-        // What is left to try, of all steps that were taken; `None` is where those of one step begin.
+        // Stack of untried choices for all steps so far. `None` marks where one step's choices
+        // begin.
         let mut choices = Vec::new();
         self.list_choices(&mut choices);
         while self.certain_left > 0 {
@@ -244,7 +260,8 @@ impl Search {
         Verdict::Yes
     }
 
-    /// Appends the places whose acts may come next, each with whether the key vanishes before it; the most likely one last.
+    /// Appends the invocations that can be linearized next, each with whether the key vanishes
+    /// before it. The most promising choice comes last.
     fn list_choices(&self, choices: &mut Vec<Option<(usize, bool)>>) {
         let places =
             core::iter::successors(Some(self.places[0].next), |&at| Some(self.places[at].next));
@@ -278,7 +295,8 @@ impl Search {
         choices[from..].sort_by_key(|choice| Reverse(choice.map(|(at, _)| act_at(at).returned)));
     }
 
-    /// The time of the first response left: everything that comes next comes before it.
+    /// Returns the time of the first remaining response. The next operation must take effect by
+    /// then.
     fn first_response(&self) -> u64 {
         let mut at = self.places[0].next;
         while !self.places[at].is_response {
@@ -287,7 +305,8 @@ impl Search {
         self.places[at].at
     }
 
-    /// Takes the act at a place as the next one, if it answers so and leads somewhere new.
+    /// Linearizes the operation at list index `at` if its reply fits the state and the resulting
+    /// configuration is new. Returns whether it did.
     fn try_take(&mut self, at: usize, has_vanished: bool) -> bool {
         let place = self.places[at];
         if self.twins[place.act].is_some_and(|twin| !self.is_done[twin]) {
@@ -336,7 +355,7 @@ impl Search {
     }
 }
 
-/// Folds the words of a [`Configuration`], which are random already. The same in every run.
+/// A deterministic hasher that folds the words of a [`Configuration`], which are already random.
 #[derive(Default)]
 struct FoldHasher(u64);
 

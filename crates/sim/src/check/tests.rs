@@ -1,4 +1,4 @@
-//! Facts about the checker.
+//! Tests of the history checker.
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
@@ -75,7 +75,7 @@ fn a_key_vanishes_from_its_moment_on_and_stays_away() {
     verdict(&[vanishing(0, 1, 1, 10), timed(8, 9, read(0))], false);
     verdict(&[vanishing(0, 1, 1, 10), timed(8, 10, read(0))], true);
     verdict(&[vanishing(0, 1, 1, 10), timed(11, 12, read(0)), timed(13, 14, read(1))], false);
-    // What was seen gone at or after 10 cannot be followed by an act that ended before.
+    // A read that finds the key gone (at 10 or later) cannot precede a read that returned earlier.
     let overlapping = [timed(8, 20, read(0)), timed(8, 9, read(1)), timed(11, 12, read(1))];
     verdict(&[vanishing(0, 1, 1, 10), overlapping[0], overlapping[1], overlapping[2]], true);
 }
@@ -88,7 +88,8 @@ fn a_counter_counts_each_increment_once() {
     verdict(&[timed(0, 1, incr(1)), timed(0, NEVER, Act::Incr(None)), timed(2, 3, incr(3))], true);
 }
 
-/// A random history of one key: of a real register with a moment for each act, then perhaps with one answer changed.
+/// Generates a random single-key history from a correct register, then sometimes corrupts one
+/// operation.
 fn random_acts(prng: &mut Prng) -> Vec<Timed> {
     let count = 2 + prng.below(6);
     let has_counters = prng.chance(1, 4);
@@ -161,7 +162,7 @@ fn done(value: u64, generation: u64, version: u64) -> Outcome {
     Outcome::Done(Reply { value: Value(value), is_applied: true, version, generation })
 }
 
-/// Calls of one client, each with its time.
+/// Builds one client's history from operations with their invocation and return times.
 fn history(calls: &[(Operation, u64, u64, Outcome)]) -> History {
     let mut history = History::default();
     for (idx, (operation, invoked, returned, outcome)) in (0..).zip(calls) {
@@ -292,7 +293,8 @@ fn the_explanation_ends_at_the_act_that_cannot_be() {
     assert!(anomaly.text.trim_end().ends_with("read 1"), "{}", anomaly.text);
 }
 
-/// A history of `count` operations of 12 clients over `keys` keys, as a right store with some doubt would give.
+/// Generates the history of a correct store: `count` operations by 12 clients on `keys` keys, some
+/// of them in doubt.
 fn large_history(count: u64, keys: u64, seed: u64) -> History {
     let mut prng = Prng::new(seed);
     let mut history = History::default();
@@ -364,7 +366,8 @@ fn a_value_that_is_used_again_was_the_newest_within_its_bound() {
         history.recall(client, CallId(1), recalled);
         history
     };
-    // The write took effect at 200 at the latest. By true time the bound may be 4 % longer than by the client's clock.
+    // The write took effect by 200 ms. In true time the bound may be 4% longer than on the client's
+    // clock.
     assert_eq!(check(&history(at(300))), Ok(()));
     let Err(Anomaly { kind, text }) = check(&history(at(301))) else { panic!("it is too old") };
     assert_eq!(kind, "stale", "{text}");
@@ -374,7 +377,8 @@ fn a_value_that_is_used_again_was_the_newest_within_its_bound() {
     assert!(check(&unread).is_err(), "nobody ever wrote that");
 }
 
-/// What is found when keys 1 and 2 are read together, from 20 to 21, after these calls.
+/// Returns the anomaly kind found if, after `calls`, a client reads keys 1 and 2 together from time
+/// 20 to 21 and gets `seen`.
 fn kind_of_read(calls: &[(Operation, u64, u64, Outcome)], seen: [u64; 2]) -> Option<&'static str> {
     let (mut history, client, call) = (history(calls), HostId(1), CallId(0));
     history.invoked(client, call, Operation::GetMany(vec![Key(1), Key(2)]), Moment(20));
@@ -403,8 +407,10 @@ fn a_write_of_several_keys_of_one_slot_is_seen_whole_or_not_at_all() {
     assert_eq!(kind_of_read(&with(Operation::Delete(Key(2)), 25), [1, 0]), FRACTURED);
 }
 
-/// Whether these calls, with times in ms, may be those of a relaxed namespace. The successor of its first primary begins with `next` at 500, and
-/// lacks what was appended from 100 on; the first one serves until `until`.
+/// Returns whether `calls` (times in ms) are valid for a relaxed namespace.
+///
+/// The second primary starts with `next` at 500 ms and lacks everything appended from 100 ms on.
+/// The first primary serves until `until`.
 fn is_relaxed(calls: &[(Operation, u64, u64)], next: Serving, until: u64) -> bool {
     let at = |ms| Moment(ms * MILLISECOND);
     let call = |(operation, ms, seen): &(Operation, u64, u64)| {
