@@ -64,7 +64,7 @@ pub fn check(history: &History) -> Result<(), Anomaly> {
                 Verdict::Yes => {}
                 Verdict::Undecided => {
                     let text =
-                        format!("key {} generation {generation}: too many orders", key.key.0);
+                        format!("key {} generation {generation}: search step limit exceeded", key.key.0);
                     return Err(Anomaly { kind: "undecided", text });
                 }
                 Verdict::No => {
@@ -96,9 +96,9 @@ fn explain(key: &KeyHistory, generation: u64, acts: &[Timed]) -> String {
     let is_late = |act: &&&Timed| act.returned.0 <= end;
     let done = shown.iter().filter(is_late).count();
     let from = done.saturating_sub(SHOWN_MAX);
-    let mut text = format!("key {} generation {generation}: no order explains", key.key.0);
+    let mut text = format!("key {} generation {generation}: no valid order for", key.key.0);
     for act in &shown[from..] {
-        write!(text, "\n    {act}").expect("writing to a string");
+        write!(text, "\n    {act}").expect("writing to a string cannot fail");
     }
     text
 }

@@ -60,7 +60,7 @@ impl HostClock {
     ///
     /// Panics if the drift is more than twice [`RATE_MAX_PPM`].
     pub fn set_rate(&mut self, at: Moment, rate_ppm: u32) {
-        assert!(rate_ppm.abs_diff(1_000_000) <= 2 * RATE_MAX_PPM, "a clock, if a bad one");
+        assert!(rate_ppm.abs_diff(1_000_000) <= 2 * RATE_MAX_PPM, "clock rate is out of range");
         self.base_local = self.local(at).0;
         self.base = at;
         self.rate = u64::from(rate_ppm);

@@ -51,7 +51,7 @@ pub fn check(history: &History, keys: &[KeyHistory]) -> Result<(), Anomaly> {
                     None => may_go_between(keys, key, write, read),
                 };
                 if !may_be_later {
-                    let text = format!("key {}: {read:?} saw only a part of {write:?}", key.0);
+                    let text = format!("key {}: {read:?} saw only part of {write:?}", key.0);
                     return Err(Anomaly { kind: "fractured-read", text });
                 }
             }
@@ -87,7 +87,7 @@ fn pairs_in_one_slot(operation: &Operation) -> &[(Key, Value)] {
 
 /// Returns whether `key` may have been deleted, expired or evicted between `write` and `read`.
 fn may_go_between(keys: &[KeyHistory], key: Key, write: &Record, read: &Record) -> bool {
-    let idx = keys.binary_search_by_key(&key, |it| it.key).expect("it was read");
+    let idx = keys.binary_search_by_key(&key, |it| it.key).expect("a key that was read is in the history");
     let acts = keys[idx].entries.iter().map(|entry| &entry.timed);
     let mut between =
         acts.filter(|act| act.returned >= write.invoked && act.invoked <= read.returned);

@@ -39,7 +39,7 @@ pub fn check(key: &KeyHistory) -> Result<(), Anomaly> {
             Err(Anomaly { kind, text: format!("key {}: {}: {what}", key.key.0, entry.timed) })
         };
         if entry.generation.is_some_and(|own| own < generation) {
-            return found("generation-back", format!("generation {generation} was seen before"));
+            return found("generation-back", format!("generation {generation} was observed earlier"));
         }
         if entry.version == 0 {
             continue;
@@ -51,12 +51,12 @@ pub fn check(key: &KeyHistory) -> Result<(), Anomaly> {
             Act::Delete(_) | Act::CasRefused(_) => continue,
         };
         if entry.version < version || (is_write && entry.version == version) {
-            let what = format!("version {}, {version} was seen before", entry.version);
+            let what = format!("got version {} after version {version}", entry.version);
             return found("version-back", what);
         }
         let first = *values.entry(entry.version).or_insert(value);
         if first != value {
-            let what = format!("version {} was of value {}", entry.version, first.0);
+            let what = format!("version {} already belongs to value {}", entry.version, first.0);
             return found("version-of-two-values", what);
         }
     }

@@ -77,15 +77,15 @@ impl core::fmt::Display for Timed {
             write!(text, "{} ", self.returned)?;
         }
         if self.vanishes_from != Moment::NEVER {
-            write!(text, "(gone from {}) ", self.vanishes_from)?;
+            write!(text, "(may be gone from {}) ", self.vanishes_from)?;
         }
         match self.act {
             Act::Read(Value::ABSENT) => write!(text, "read nothing"),
             Act::Read(value) => write!(text, "read {}", value.0),
             Act::Write(value) => write!(text, "write {}", value.0),
-            Act::Delete(found) => write!(text, "delete (was there: {found:?})"),
+            Act::Delete(found) => write!(text, "delete (existed: {found:?})"),
             Act::Cas(from, to) => write!(text, "cas {} to {}", from.0, to.0),
-            Act::CasRefused(from) => write!(text, "cas from {} refused", from.0),
+            Act::CasRefused(from) => write!(text, "cas from {} failed", from.0),
             Act::Incr(sum) => write!(text, "incr to {:?}", sum.map(|sum| sum.0)),
         }
     }
@@ -253,7 +253,7 @@ fn homes(key: &KeyHistory) -> Result<BTreeMap<Value, u64>, Anomaly> {
             let home = *homes.entry(value).or_insert(generation);
             if home != generation && !has_counters {
                 let text = format!(
-                    "key {}: value {} in generations {home} and {generation}",
+                    "key {}: value {} appears in generations {home} and {generation}",
                     key.key.0, value.0
                 );
                 return Err(Anomaly { kind: "value-in-two-generations", text });

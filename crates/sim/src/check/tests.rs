@@ -154,8 +154,8 @@ fn the_search_agrees_with_trying_every_order() {
         assert_eq!(found, expected_verdict, "seed {seed}: {acts:#?}");
         *(if expected { &mut yes } else { &mut no }) += 1;
     }
-    assert!(yes > 1500, "{yes} of both verdicts");
-    assert!(no > 1500, "{no} of both verdicts");
+    assert!(yes > 1500, "only {yes} linearizable histories");
+    assert!(no > 1500, "only {no} non-linearizable histories");
 }
 
 fn done(value: u64, generation: u64, version: u64) -> Outcome {
@@ -281,7 +281,7 @@ fn a_write_in_doubt_that_only_a_deletion_met_may_be_of_any_generation() {
     let get = |at: u64| (Operation::Get(Key(1)), at, at + 1, done(0, 2, 0));
     assert_eq!(kind(&[set.clone(), delete(1), get(3)]), None);
     let twice = [set, delete(1), delete(3), get(5)];
-    assert_eq!(kind(&twice), Some("not-linearizable"), "it was written once");
+    assert_eq!(kind(&twice), Some("not-linearizable"), "one write cannot explain two successful deletes");
 }
 
 #[test]
@@ -369,12 +369,12 @@ fn a_value_that_is_used_again_was_the_newest_within_its_bound() {
     // The write took effect by 200 ms. In true time the bound may be 4% longer than on the client's
     // clock.
     assert_eq!(check(&history(at(300))), Ok(()));
-    let Err(Anomaly { kind, text }) = check(&history(at(301))) else { panic!("it is too old") };
+    let Err(Anomaly { kind, text }) = check(&history(at(301))) else { panic!("the stale value must be detected") };
     assert_eq!(kind, "stale", "{text}");
     let mut unread = history(at(300));
     let recalled = Recalled { key, value: Value(7), at: at(300), within: BOUND };
     unread.recall(client, CallId(1), recalled);
-    assert!(check(&unread).is_err(), "nobody ever wrote that");
+    assert!(check(&unread).is_err(), "this value was never written");
 }
 
 /// Returns the anomaly kind found if, after `calls`, a client reads keys 1 and 2 together from time
