@@ -1,7 +1,8 @@
-//! Ringhold's cluster as a system: the shipped state machines of membership, metadata, replication and peer connections,
-//! on simulated hosts.
+//! The Ringhold cluster as a system under test.
 //!
-//! Clients speak HTTP and RESP with any node, which serves them as the real one does.
+//! Simulated hosts run the production state machines for membership, metadata, replication and peer
+//! connections. Clients send HTTP and RESP requests to any node, which serves them as a real node
+//! does.
 
 pub mod balance;
 pub mod changes;
@@ -55,21 +56,24 @@ use crate::time::{MILLISECOND, Moment, SECOND, nanos};
 use crate::workload::{GROUP_LEN, Source, Weights};
 use crate::world::World;
 
-/// Slots that the keys of one run lie in; all others are empty.
+/// Number of slots that hold keys in a run. All other slots stay empty.
 pub const GROUPS: u32 = 32;
-/// Keys of one run, at most.
+/// Maximum number of keys in a run.
 pub const KEYS_MAX: u32 = 256;
 
-/// Slots of most runs, from the first on: what a fault costs is what it does to each slot, and each does the same.
+/// Number of slots in most runs, starting at slot 0. The cost of simulating a fault grows with the
+/// number of slots, and all slots behave alike.
 pub const SLOTS_FEW: u16 = 256;
-/// One seed in so many has all slots.
+/// One seed in this many uses the full number of slots.
 const SEEDS_PER_FULL: u64 = 64;
-/// In one seed of so many, with one fault at a time, a process that ended is replaced by a new node.
+/// With one fault at a time, one seed in this many replaces each dead process with a new node.
 const SEEDS_PER_RENAMED: u64 = 4;
-/// So many decide before the first fault there: the log of a node that decides alone is gone with it.
+/// Number of voters required before a fault in runs that replace nodes. Replacing a sole voter
+/// would lose the metadata log.
 const VOTERS_RENAMED_MIN: usize = 3;
 
-/// The hash tag of a key's group, and its slot: each group is in another one of the first [`SLOTS_FEW`].
+/// Returns the hash tag and slot of a key's group. Each group has its own slot among the first
+/// [`SLOTS_FEW`].
 fn tag_of(key: u32) -> (u32, Slot) {
     static TAGS: LazyLock<Vec<(u32, Slot)>> = LazyLock::new(|| {
         let mut taken = SlotSet::default();
@@ -84,7 +88,7 @@ fn tag_of(key: u32) -> (u32, Slot) {
     TAGS[(key / GROUP_LEN % GROUPS) as usize]
 }
 
-/// What a key is called.
+/// Returns the name of a numbered key.
 #[must_use]
 pub fn name_of(key: u32) -> &'static KeyName {
     static NAMES: LazyLock<Vec<KeyName>> = LazyLock::new(|| {
@@ -93,69 +97,69 @@ pub fn name_of(key: u32) -> &'static KeyName {
     &NAMES[key as usize]
 }
 
-/// The name of a key.
+/// The name of a key as sent to the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyName(String);
 
 impl KeyName {
-    /// Its bytes.
+    /// Returns the name as bytes.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         self.0.as_bytes()
     }
 }
 
-/// The slot of a key.
+/// Returns the slot of a numbered key.
 #[must_use]
 pub fn slot_of(key: u32) -> Slot {
     tag_of(key).1
 }
 
-/// Each group of keys and its slot.
+/// Returns each key group with its slot.
 fn groups() -> impl Iterator<Item = (u32, Slot)> {
     (0..GROUPS).map(|group| (group, slot_of(group * GROUP_LEN)))
 }
 
-/// What is special about a cluster.
+/// The variant of the cluster simulation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Form {
     #[default]
     Common,
-    /// The nodes have less memory than what is written.
+    /// Nodes have less memory than the clients write.
     Tight,
-    /// There are two nodes only.
+    /// Two nodes.
     Pair,
-    /// There are two, and a witness.
+    /// Two data nodes and a witness.
     Witness,
-    /// There are three, and nothing happens but that a link is cut.
+    /// Three nodes, with link cuts as the only fault.
     OneLink,
-    /// The clients decide as the library's do.
+    /// Clients use the routing and retry policy of the client library.
     Library,
     /// The keys are in a relaxed namespace.
     Relaxed,
     /// A majority of the voters is lost.
     Takeover,
-    /// There are three, and one evicts while it is being replaced.
+    /// Three nodes, one of which evicts entries during its own failover.
     Evicting,
 }
 
-/// The cluster.
+/// The simulated cluster.
 #[derive(Debug, Default)]
 pub struct Cluster {
     mode: Option<Mode>,
     form: Form,
-    /// When it was first whole.
+    /// Time at which the cluster first became healthy.
     begun_at: Cell<Option<Moment>>,
-    /// What its nodes are made of.
+    /// Configuration shared by the nodes.
     design: Option<Design>,
     faults: Faults,
     invariants: Invariants,
-    /// The faults that this seed has for certain, and from when on each is due.
+    /// Faults that this seed always injects, each with its earliest start time.
     planned: Vec<(Moment, Fault)>,
     conditions: Rc<Conditions>,
 }
 
-/// The cluster, as it can be run by name.
+/// The cluster systems that `--system` can select.
 pub const ENTRIES: [Entry; 9] = [
     Entry {
         name: "cluster",
@@ -226,30 +230,33 @@ const WEIGHTS: Weights = Weights {
     has_leases: false,
     hot_percent: 0,
 };
-/// In half of the runs so many hundredths of all operations read one key, which is answered everywhere then.
+/// Percentage of operations that read a single hot key, in half of the runs. Every node then serves
+/// that key.
 const HOT_PERCENT: u64 = 40;
-/// Clients that only read, and only while the others are held up: enough for the whole rate.
+/// Number of read-only clients that run only while the other clients are stalled. Together they can
+/// sustain the full target rate.
 const PROBES: u32 = 18;
-/// Faults that do not depend on a seed's mix: in how many hundredths of the seeds, and when they become due, in ms.
+/// Faults injected regardless of a seed's mix: the fault, the percentage of seeds, and the range of
+/// start times in ms.
 const PLANS: [(Fault, u64, Range<u64>); 4] = [
-    // Late: from then on the checker has to accept that any key is gone.
+    // Injected late, because afterwards the checker must accept that any key was evicted.
     (Fault::Squeeze, 50, 27_000..29_000),
     (Fault::Garble, 25, 0..28_000),
     (Fault::Distant, 25, 0..28_000),
     (Fault::ManySilent, 10, 0..10_000),
 ];
-/// Nodes from this one on may come late, within this time.
+/// Hosts from this index on may join late, by up to [`LATE_MAX`].
 const LATE_FROM: u32 = 3;
 const LATE_MAX: Duration = Duration::from_secs(10);
-/// The host that is a witness, where there is one.
+/// Index of the witness host, in runs that have one.
 const WITNESS: u32 = 2;
-/// One fault at a time loses nothing while there are so many copies.
+/// Minimum number of replicas for a single fault to lose no data.
 const COPIES_MIN: usize = 2;
 
-/// While one link at a time is cut, each client goes on within this.
+/// Maximum time that a client may be stalled while one link at a time is cut.
 const WAIT_MAX: Duration = Duration::from_millis(1200);
 
-/// What it promises to survive.
+/// Returns the fault kinds that the cluster must tolerate.
 fn kinds() -> KindSet {
     let without = KindSet::default()
         .with(FaultKind::DiskFull)
@@ -258,7 +265,8 @@ fn kinds() -> KindSet {
     KindSet::COMMON.without(without).with(FaultKind::Own)
 }
 
-/// The client that waited longest, from one operation after `begin` to its next one, and for how long.
+/// Finds the longest gap between two operations of one client after `begin`. Returns its length,
+/// the client and its start.
 fn longest_wait(world: &World, begin: Moment) -> Option<(Duration, HostId, Moment)> {
     let mut next = BTreeMap::new();
     let records = world.history().records().iter().rev();
@@ -273,7 +281,7 @@ fn nodes(world: &World) -> impl Iterator<Item = &Node> {
     world.of_kind(Kind::Node).filter_map(|host| world.host(host).machine::<Node>())
 }
 
-/// The newest map that a running node has.
+/// Returns the newest map held by a running node.
 fn newest_map(world: &World) -> Option<&Arc<Map>> {
     nodes(world).map(|node| node.core().map()).max_by_key(|map| map.idx)
 }
@@ -301,7 +309,7 @@ impl Cluster {
         }
     }
 
-    /// Draws the faults that the seed has for certain.
+    /// Randomly selects the planned faults of this seed.
     fn plan(&mut self, prng: &mut Prng) {
         if self.form == Form::Takeover {
             self.planned.push((Moment(prng.below(nanos(LATE_MAX))), Fault::MajorityGone));
@@ -348,7 +356,8 @@ impl Cluster {
             |id: &RaftId| newest.nodes().any(|(_, it)| it.is_alive && it.announced.raft_id == id.0);
         let leads = |node: &&&Node| node.core().log().is_some_and(MetaLog::is_established);
         let log = live.iter().find(leads).and_then(|node| node.core().log());
-        // A voter that was replaced by a new node is missing until another one votes in its place.
+        // When a new node replaces a voter, the cluster is one voter short until it promotes
+        // another.
         let is_renamed =
             self.design.as_ref().is_some_and(|design| design.successor == Successor::NewNode);
         let voters_min = if is_renamed { VOTERS_RENAMED_MIN } else { 1 };
@@ -356,7 +365,8 @@ impl Cluster {
             let voters = &log.membership().voters;
             voters.len() >= voters_min && voters.iter().all(is_living)
         });
-        // With fewer there is one copy of each slot, as the operator wanted it, and the next fault would take that.
+        // With fewer data nodes, the operator has left each slot with one replica, which the next
+        // fault would destroy.
         let can_lose_one = self.mode != Some(Mode::OneAtATime) || newest.takers() >= COPIES_MIN;
         can_lose_one
             && is_decided_by_all
@@ -382,7 +392,8 @@ impl Cluster {
             })
     }
 
-    /// No copy fails a check, unless it was made to, or a forced takeover has gone back to an older map.
+    /// Checks that no replica was invalidated, unless it received a corrupted message or a forced
+    /// takeover reverted to an older map.
     fn check_voids(&self, world: &World) -> Result<(), Anomaly> {
         for node in nodes(world) {
             let me = node.core().me();
@@ -426,7 +437,7 @@ impl System for Cluster {
             },
             mode: (self.form == Form::Takeover).then_some(Mode::OneAtATime),
             clients: [8, 24],
-            // Few keys, so that a slot has several writes within the time that may be lost.
+            // Use few keys, so that a slot gets several writes within the loss window.
             keys: if self.form == Form::Relaxed { [32, 46] } else { [200, KEYS_MAX] },
             operations_per_second: RATE,
             kinds: match self.form {
@@ -451,7 +462,8 @@ impl System for Cluster {
         let hosts = mix.nodes;
         let slots = if mix.seed.is_multiple_of(SEEDS_PER_FULL) { SLOTS } else { SLOTS_FEW };
         let has_own = mix.kinds.has(FaultKind::Own);
-        // Where a majority of those that decide is replaced at once, an operator has to help.
+        // Only with one fault at a time: replacing a majority of the voters at once needs an
+        // operator.
         let is_renamed = self.form == Form::Common
             && mix.mode == Mode::OneAtATime
             && mix.seed % SEEDS_PER_RENAMED == 1;
@@ -509,8 +521,11 @@ impl System for Cluster {
         self.invariants.sample(world, is_calm)
     }
 
-    /// Every slot is served by a primary with all its copies, everybody knows the same map and hears the others directly, and
-    /// nobody suspects anybody: an accusation that outlives its fault still takes a copy away.
+    /// Returns whether the cluster is healthy: every slot has a serving primary and all its
+    /// replicas, all nodes have the same map and reach each other directly, and no node suspects
+    /// another.
+    ///
+    /// Suspicions matter because a failure report that outlives its fault still removes a replica.
     fn is_healed(&self, world: &World) -> bool {
         let is_healed = self.is_whole(world);
         if is_healed && self.begun_at.get().is_none() {
@@ -550,7 +565,8 @@ impl System for Cluster {
         self.faults.go_on(world, fault)
     }
 
-    /// With one fault at a time nothing is lost, so no slot is set back.
+    /// Runs the final checks. With one fault at a time no data may be lost, so no slot may be
+    /// reset.
     fn at_end(&mut self, world: &World) -> Result<(), Anomaly> {
         nodes(world).for_each(Node::check_invariants);
         self.check_voids(world)?;

@@ -1,18 +1,19 @@
-//! Whether the balancer leaves the slots that it has moved where they are for a while, whoever leads and whatever the clocks say.
+//! Checks that the balancer does not move a slot again within the cooldown, even across leader
+//! changes and clock jumps.
 
 use ringhold_cluster::map::balancing::Balancing;
 
 use crate::check::Anomaly;
 
-/// Looks through what was decided.
+/// Checks the balancer's recorded decisions.
 ///
 /// # Errors
 ///
-/// Two decisions that moved one slot within the cooldown.
+/// Returns `unrest` if two decisions moved the same slot within the cooldown.
 pub fn check(balancing: &Balancing) -> Result<(), Anomaly> {
     let cooldown_ms = u64::from(balancing.tuning.cooldown_s) * 1000;
     for (idx, later) in balancing.decisions.iter().enumerate() {
-        // Of a clock that went back, nobody knows how long ago it was.
+        // If the clock went backward between two decisions, the time between them is unknown.
         let earlier = balancing.decisions[..idx].iter().filter(|it| it.at_ms <= later.at_ms);
         for earlier in earlier.filter(|it| later.at_ms - it.at_ms < cooldown_ms) {
             let mut slots = later.shifts.iter().flat_map(|shift| shift.slots.iter());

@@ -1,4 +1,4 @@
-//! What a change of the map did to the slots that have keys: for the history and for coverage.
+//! Reports how a map change affected the slots that hold keys, for the history and for coverage.
 
 use ringhold_cluster::map::{Map, SlotConfig};
 
@@ -7,7 +7,8 @@ use crate::history::Key;
 use crate::machine::{Output, Outputs};
 use crate::workload::GROUP_LEN;
 
-/// Tells what became of slots between two maps: keys of those that have lost every copy begin a new history.
+/// Reports the slot changes between two maps. The keys of a slot that lost all replicas start a new
+/// history.
 pub fn tell(before: &Map, after: &Map, out: &mut Outputs) {
     if before.idx == after.idx {
         return;
@@ -30,7 +31,7 @@ pub fn tell(before: &Map, after: &Map, out: &mut Outputs) {
     }
 }
 
-/// The commands that have changed what is not of one slot.
+/// Returns the coverage events for changes that are not specific to one slot.
 fn of_all(before: &Map, after: &Map) -> impl Iterator<Item = &'static str> {
     let is_left = |map: &Map| map.nodes().filter(|(_, record)| !record.is_alive).count();
     let wishes = |map: &Map| map.nodes().map(|(id, record)| (id, record.state)).collect::<Vec<_>>();
@@ -53,7 +54,7 @@ fn of_all(before: &Map, after: &Map) -> impl Iterator<Item = &'static str> {
     events.into_iter().filter_map(|(has_happened, event)| has_happened.then_some(event))
 }
 
-/// The command that a change is of, if it is of one.
+/// Returns the coverage event for a change to one slot's configuration, if there is one.
 fn event_of(old: &SlotConfig, new: &SlotConfig) -> Option<&'static str> {
     if new.generation > old.generation {
         return Some("map.reset");

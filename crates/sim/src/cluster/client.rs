@@ -1,8 +1,10 @@
-//! A client of the cluster: one operation at a time, in HTTP or RESP, to whichever node it is connected to.
+//! A simulated cluster client that sends one operation at a time, over HTTP or RESP, to whichever
+//! node it is connected to.
 //!
-//! An operation that was sent and not answered is in doubt and never sent again, as is one that the cluster calls so; one that
-//! was certainly not executed is not tried again either: the next one follows. [`Client::of_the_library`] does what the decisions of
-//! [`ringhold_node::client_policy`] say instead, which are those of the library.
+//! By default the client never retries. An operation is in doubt if it gets no reply or the cluster
+//! reports it as such. After an in-doubt or rejected operation, the client moves on to the next
+//! one. A client made by [`Client::of_the_library`] instead follows
+//! [`ringhold_node::client_policy`], as the client library does.
 
 mod http;
 mod near;
@@ -26,76 +28,77 @@ use crate::machine::{Address, ConnId, HostId, Input, Machine, Output, Outputs};
 use crate::time::{MILLISECOND, nanos};
 use crate::workload::{GROUP_LEN, Source};
 
-/// How long clients wait for an answer: some for less than a node holds a request, some until it tells that it is in doubt.
+/// Request timeouts. Some are shorter than the time a node holds a request, and one is long enough
+/// for the node to report it as in doubt.
 const PATIENCE: [Duration; 3] =
     [Duration::from_millis(400), Duration::from_millis(1500), Duration::from_secs(6)];
-/// A probe begins an operation so often, and gives up the one before.
+/// Interval at which a probe client abandons its current operation and starts the next.
 const PROBE_PERIOD: Duration = Duration::from_millis(30);
-/// A client that hurries thinks so many times faster.
+/// Factor by which think time shrinks while the run is behind its target rate.
 const HURRY: u32 = 4;
-/// Ticks only end a client's patience: it takes one in so many.
+/// A client receives one tick in this many, because it needs ticks only to detect timeouts.
 const TICK_STRIDE: u32 = 10;
-/// So many thousandths of the values are long, and so many while memory is tight.
+/// Share of long values, per mille: normally, and while memory is tight.
 const LONG_PER_MILLE: [u64; 2] = [10, 400];
-/// One client in so many finds the nodes of its keys by itself.
+/// One client in this many uses the cluster view and follows `MOVED` redirects.
 const VIEWERS: u32 = 8;
-/// One client of the library in so many keeps what it reads.
+/// One library client in this many has a near cache.
 const KEEPERS: u32 = 7;
-/// It is sent on so often at most for one operation.
+/// Maximum number of redirects followed for one operation.
 const MOVES_MAX: u32 = 5;
-/// One in so many operations goes to another node than the one before.
+/// One operation in this many reconnects to a random node.
 const STRAY: u64 = 20;
-/// In a client's map slots have so many different owners.
+/// Number of slot groups, each with its own owners, in a client's routing table.
 const PLACES: u16 = 8;
-/// One in so many has the client take another map.
+/// One operation in this many replaces the client's routing table.
 const REMAP: u64 = 100;
-/// How long after its dial failed it dials elsewhere.
+/// Delay before connecting to another node after a failed connection attempt.
 const RETRY: Duration = Duration::from_millis(10);
-/// Who has a lease to fill a key takes at most so long to find its value.
+/// Maximum time that the holder of a fill lease takes to load the value, in nanoseconds.
 const FINDING_NANOS_MAX: u64 = 200 * MILLISECOND;
 
-/// How an operation is asked for.
+/// The way in which an operation is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Form {
-    /// By one request.
+    /// A single request.
     Plain,
-    /// By `MULTI`, its commands, `EXEC`.
+    /// `MULTI`, the commands, and `EXEC`.
     Transaction,
-    /// By `WATCH` and `GET`; then it is a [`Form::Transaction`].
+    /// `WATCH` and `GET`, followed by a [`Form::Transaction`].
     Watch,
-    /// By a lease to fill the key; then it is a [`Form::Fill`].
+    /// A request for a fill lease, followed by a [`Form::Fill`].
     Lease,
-    /// Under the lease of this number.
+    /// A write under the fill lease with this number.
     Fill(u64),
 }
 
-/// What an answer said.
+/// The meaning of a reply, independent of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Answer {
-    /// It was executed.
+    /// The operation was executed.
     Done(Reply),
-    /// Several keys were read.
+    /// The values returned by a multi-key read.
     Values(Vec<Value>),
-    /// It may have been.
+    /// The operation may or may not have been executed.
     InDoubt,
-    /// It was not.
+    /// The operation was not executed.
     NotServed,
-    /// It was not: there is no room for it.
+    /// Not executed: the node is out of memory.
     NoRoom,
-    /// Its key is watched and has what is expected: the transaction may follow.
+    /// The key is watched and holds the expected value, so the transaction can follow.
     Watched,
-    /// This client is to fill the key, under the lease of this number.
+    /// This client was granted the fill lease with this number.
     Leased(u64),
-    /// It was not: another client fills the key, or the lease has ended.
+    /// Not executed: another client holds the fill lease, or the lease has ended.
     LeaseLost,
-    /// It was not: this node has the key.
+    /// Not executed: the key belongs to the node on this host.
     Moved(HostId),
-    /// It was not: its keys are in several slots, which the cluster view forbids.
+    /// Not executed: the keys span several slots, which the cluster view forbids.
     CrossSlot,
 }
 
 impl Answer {
-    /// What the library hears when nothing was done, or it is not known.
+    /// Converts a rejected or in-doubt reply to the input of the library's retry policy.
     fn failure(&self) -> Option<Heard> {
         match self {
             Self::NotServed => Some(Heard::Status(503)),
@@ -112,7 +115,7 @@ impl Answer {
     }
 }
 
-/// The operation under way.
+/// The operation in flight.
 #[derive(Debug)]
 struct Current {
     call: u32,
@@ -123,22 +126,22 @@ struct Current {
     deadline: Instant,
     retry_at: Option<Instant>,
     is_sent: bool,
-    /// How often it was sent to another node.
+    /// Number of redirects followed so far.
     moves: u32,
-    /// What the library has decided about it so far.
+    /// State of the library's retry policy for this operation.
     decided: Option<Call>,
-    /// What its value is to be kept with.
+    /// Near-cache token to store with the value that is read.
     reading: Option<Reading>,
 }
 
 impl Current {
-    /// Whether it is a transaction on a key that was watched before.
+    /// Returns whether this is a transaction on a previously watched key.
     fn is_watched(&self) -> bool {
         self.form == Form::Transaction && matches!(self.operation, Operation::Cas { .. })
     }
 }
 
-/// The machine.
+/// The state machine of a simulated client.
 #[derive(Debug)]
 pub struct Client {
     prng: Prng,
@@ -147,21 +150,21 @@ pub struct Client {
     think: Duration,
     patience: Duration,
     conditions: Rc<Conditions>,
-    /// Whether it asks only while the others are far behind.
+    /// Whether this client sends requests only while the run is far behind its target rate.
     is_probe: bool,
-    /// What it speaks where both can say it.
+    /// Preferred protocol for operations that both HTTP and RESP support.
     language: Speaks,
-    /// How it speaks RESP.
+    /// RESP mode: plain or cluster view.
     resp: Speaks,
-    /// The node to connect to, if it was told one.
+    /// Node for the next connection, if a redirect or the routing table chose one.
     told: Option<HostId>,
-    /// The node that it has connected to.
+    /// Node of the current connection.
     host: HostId,
-    /// What the library knows, if that decides.
+    /// Routing table and retry budget, if the client follows the library's policy.
     library: Option<(Table, Budget)>,
-    /// Its number among the clients.
+    /// Index among the clients.
     number: u32,
-    /// The values that it keeps, if it does.
+    /// Near cache, if the client has one.
     near: Option<Near>,
     conn: Option<(ConnId, Speaks)>,
     is_open: bool,
@@ -173,7 +176,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Client `number` of `nodes` nodes, which asks what `source` says, `think` apart on average.
+    /// Creates client `number` for a cluster of `nodes` nodes. It runs the operations from `source`
+    /// with a mean pause of `think`.
     #[must_use]
     pub fn new(
         seed: u64,
@@ -207,17 +211,18 @@ impl Client {
         }
     }
 
-    /// The same client as a probe; see [`Conditions`].
+    /// Turns this client into a probe; see [`Conditions`].
     #[must_use]
     pub fn into_probe(self) -> Self {
         Self { is_probe: true, patience: PROBE_PERIOD, ..self }
     }
 
-    /// The same client, which asks again where the library's does; one of some keeps what it reads of the last of `keys` keys.
+    /// Makes this client route and retry like the client library. Some such clients also get a near
+    /// cache for the last few of the `keys` keys.
     #[must_use]
     pub fn of_the_library(mut self, keys: u32) -> Self {
         let count = u16::try_from(self.nodes).expect("there are few");
-        // Half of those of each language.
+        // Half of the clients of each protocol get a routing table.
         let is_mapped = self.number / 2 % 2 == 1;
         let table = if is_mapped { self.any_table() } else { Table::unknown(count) };
         self.library = Some((table, Budget::new()));
@@ -225,7 +230,8 @@ impl Client {
         self
     }
 
-    /// A map of the nodes as there may never have been one: whatever a client believes of where keys are, it is answered right.
+    /// Generates a random routing table that may never have matched the cluster. Replies must be
+    /// correct however wrong the table is.
     fn any_table(&mut self) -> Table {
         let count = u16::try_from(self.nodes).expect("there are few");
         let mut any_node = || {
@@ -243,7 +249,7 @@ impl Client {
         Table::new(count, groups, group_of).expect("every slot has a group")
     }
 
-    /// Has an operation that begins go to the node that the library's map names, if it names one.
+    /// Routes a new operation to the node in the routing table, if the table has one for its slot.
     fn route(&mut self, out: &mut Outputs) {
         if self.library.as_ref().is_some_and(|(table, _)| !table.owners(Slot::MIN).is_empty())
             && self.prng.chance(1, REMAP)
@@ -264,7 +270,8 @@ impl Client {
         }
     }
 
-    /// Does what the library decides after this was heard; false: it decides nothing here.
+    /// Applies the library's retry policy to a failure. Returns false if the policy does not apply
+    /// to this operation.
     fn decide(&mut self, heard: Heard, now: Instant, out: &mut Outputs) -> bool {
         let (Some((table, budget)), Some(current)) = (&self.library, &mut self.current) else {
             return false;
@@ -330,7 +337,7 @@ impl Client {
         let reading = self.begin_near(&operation, now);
         let speaks = match operation {
             Operation::GetMany(_) | Operation::SetMany(_) => Speaks::Resp,
-            // Leases to fill a key are given with HTTP, where versions are compared too; keys are watched with RESP.
+            // Fill leases and version comparison use HTTP. `WATCH` uses RESP.
             Operation::Cas { expected: Value::ABSENT, .. } => Speaks::Http,
             Operation::Cas { .. } if version > 0 => Speaks::Http,
             Operation::Cas { .. } => Speaks::Resp,
@@ -376,7 +383,7 @@ impl Client {
         self.attempt(out);
     }
 
-    /// Has the values that are kept know of an operation that begins.
+    /// Notifies the near cache that an operation starts.
     fn begin_near(&self, operation: &Operation, now: Instant) -> Option<Reading> {
         let near = self.near.as_ref()?;
         if let Operation::Get(key) = operation {
@@ -386,7 +393,7 @@ impl Client {
         None
     }
 
-    /// And of one that ends.
+    /// Notifies the near cache that an operation has finished.
     fn end_near(&mut self, current: &Current, outcome: Outcome) {
         let Some(near) = &mut self.near else { return };
         match (&current.operation, outcome, current.reading) {
@@ -398,7 +405,7 @@ impl Client {
         }
     }
 
-    /// Sends the request, or dials so that it can be sent.
+    /// Sends the request, or opens a connection first if there is none.
     fn attempt(&mut self, out: &mut Outputs) {
         let Some(current) = &mut self.current else { return };
         let Some((conn, _)) = self.conn else {
@@ -461,7 +468,7 @@ impl Client {
         }
     }
 
-    /// Reads the answer, once it has come whole.
+    /// Handles the reply once it is complete.
     fn received(&mut self, now: Instant, out: &mut Outputs) {
         let Some(current) = &mut self.current else { return };
         let answer = match current.speaks {
@@ -477,7 +484,7 @@ impl Client {
         self.act_on(answer, now, out);
     }
 
-    /// Ends the operation, or goes on with its next request.
+    /// Finishes the operation, or continues with its next request.
     fn act_on(&mut self, answer: Answer, now: Instant, out: &mut Outputs) {
         let Some(current) = &mut self.current else { return };
         let was_watching = current.form == Form::Watch;
@@ -494,7 +501,8 @@ impl Client {
                 current.retry_at = Some(now.after(found));
                 return out.push(Output::WakeAt(now.after(found)));
             }
-            // What was watched at the other node is not at this one.
+            // A `WATCH` does not carry over to another node, so a watched transaction is not
+            // redirected.
             Answer::Moved(host) if current.moves < MOVES_MAX && !current.is_watched() => {
                 out.cover("cluster.moved");
                 current.moves += 1;
@@ -537,7 +545,7 @@ impl Client {
             }
         };
         if was_watching {
-            // The key is watched no longer.
+            // Closing the connection clears the `WATCH`.
             self.hang_up(out);
         }
         self.finish(now, outcome, out);
@@ -550,7 +558,7 @@ impl Client {
         self.think(now, out);
     }
 
-    /// Does nothing for a while.
+    /// Schedules the next operation after a random think time.
     fn think(&mut self, now: Instant, out: &mut Outputs) {
         if !self.is_probe {
             let mean = if self.conditions.is_behind() { self.think / HURRY } else { self.think };
@@ -593,31 +601,31 @@ impl Machine for Client {
     }
 }
 
-/// The first key of an operation.
+/// Returns the first key of an operation.
 fn key_of(operation: &Operation) -> u32 {
     operation.keys().next().expect("an operation has a key").0
 }
 
-/// A reply that says this, of a version or of none (0).
+/// Builds the result of an executed operation. `version` is 0 if the reply had none.
 fn done(value: u64, version: u64, is_applied: bool) -> Answer {
     Answer::Done(reply(value, version, is_applied))
 }
 
 fn reply(value: u64, version: u64, is_applied: bool) -> Reply {
-    // Which generation answered is not told; resets are known to the history.
+    // Replies do not carry the generation. The history records slot resets separately.
     Reply { value: Value(value), is_applied, version, generation: 1 }
 }
 
-/// A value as it is written: its number, and what makes it long.
+/// Encodes a value as its number followed by padding.
 fn text_of(value: Value) -> String {
     format!("{}{}", value.0, ".".repeat(value.padding_len()))
 }
 
-/// The number of the value that was read.
+/// Decodes the number of a value that was read.
 ///
 /// # Panics
 ///
-/// When it is not as it was written.
+/// Panics if the value is corrupt or truncated.
 fn number_of(text: &str) -> u64 {
     let (digits, padding) = text.split_at(text.find('.').unwrap_or(text.len()));
     let is_uniform = padding.is_empty() || padding[1..] == padding[..padding.len() - 1];
@@ -627,7 +635,7 @@ fn number_of(text: &str) -> u64 {
     number
 }
 
-/// Counts what was done.
+/// Records coverage events for an executed operation.
 fn cover(operation: &Operation, form: Form, reply: &Reply, out: &mut Outputs) {
     if reply.value.padding_len() > 0 {
         out.cover("cluster.long-value");

@@ -1,7 +1,8 @@
-//! What a run tells all its nodes and clients while it goes on.
+//! State that a run shares with all its nodes and clients.
 //!
-//! A client has one operation at a time, so faults would lower the rate of operations. Clients therefore hurry while the run is behind
-//! its rate; when it is far behind, probes join them, which only read and do not wait for long.
+//! Each client has one operation in flight, so faults would lower the operation rate. Clients
+//! therefore shorten their think time while the run is behind its target rate. When it is far
+//! behind, *probes* join in: read-only clients with a short timeout.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,28 +15,31 @@ use crate::cluster::groups;
 use crate::time::SECOND;
 use crate::world::World;
 
-/// Operations a simulated second that clients aim at.
+/// Target number of operations per simulated second.
 pub const RATE: u32 = 530;
-/// With so many operations missing, probes help. A run of full length that ends with as many missing still counts.
+/// Deficit of operations above which probes start. A full-length run that ends with this deficit
+/// still counts.
 const DEFICIT_MAX: u64 = 800;
 
-/// The conditions of one run.
+/// The shared state of one run.
 #[derive(Debug, Default)]
 pub struct Conditions {
-    /// Operations that are missing for [`RATE`].
+    /// Number of operations by which the run is behind [`RATE`].
     deficit: Cell<u64>,
-    /// Whether nodes have little memory, and clients write long values.
+    /// Whether nodes have little memory and clients write long values.
     pub is_tight: Cell<bool>,
-    /// Whether clients write long values and probes read, all the time.
+    /// Whether clients write long values and probes read throughout the run.
     pub is_heavy: Cell<bool>,
-    /// Whether messages about slots are falsified, so that a check of their receiver fails.
+    /// Whether replication messages are corrupted so that they fail the receiver's checks.
     pub is_garbling: Cell<bool>,
-    /// To whom one was, of each slot: that copy may become void.
+    /// For each slot, the member that received a corrupted message. Its replica may be invalidated.
     garbled: RefCell<BTreeMap<Slot, Member>>,
 }
 
 impl Conditions {
-    /// Gives the operation that a message names another epoch, once in a run for each slot with keys. In half of them that strikes a backup, in the others a new primary.
+    /// Corrupts the epoch in a replication message, at most once per run for each slot with keys.
+    ///
+    /// The receiver is a backup for half of the slots and a new primary for the others.
     pub fn garble(&self, to: Member, message: &mut Message) {
         let Some((group, slot)) = groups().find(|it| it.1 == message.slot) else { return };
         let position = match (&mut message.body, group % 2) {
@@ -49,25 +53,25 @@ impl Conditions {
         });
     }
 
-    /// Whether a member was sent a falsified message about a slot.
+    /// Returns whether member `to` received a corrupted message for `slot`.
     #[must_use]
     pub fn was_garbled(&self, slot: Slot, to: Option<Member>) -> bool {
         self.garbled.borrow().get(&slot).is_some_and(|&it| Some(it) == to)
     }
 
-    /// Compares what clients have invoked with the rate.
+    /// Updates the deficit from the number of operations invoked so far.
     pub fn measure(&self, world: &World) {
         let due = world.now().0 * u64::from(RATE) / SECOND;
         self.deficit.set(due.saturating_sub(world.history().records().len() as u64));
     }
 
-    /// Whether clients are to hurry.
+    /// Returns whether the run is behind its target rate.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.deficit.get() > 0
     }
 
-    /// Whether probes are to help them.
+    /// Returns whether probes should send requests.
     #[must_use]
     pub fn needs_probes(&self) -> bool {
         self.deficit.get() > DEFICIT_MAX || self.is_heavy.get()

@@ -1,5 +1,7 @@
-//! Whether the copies of each slot are equal: in-sync members that are at the same place of its order have the same entries, but for
-//! those that end (S6 of docs/design/replication.md, section 16).
+//! Checks that the replicas of each slot are equal (S6 in docs/design/replication.md, section 16).
+//!
+//! In-sync members at the same log position must hold the same entries, apart from entries with an
+//! expiry.
 
 use ringhold_cluster::map::Map;
 use ringhold_node::shard::access::ShardLocks;
@@ -15,7 +17,7 @@ use crate::cluster::node::{HASH_SEED, Node};
 use crate::cluster::{GROUPS, KEYS_MAX, name_of, slot_of};
 use crate::workload::GROUP_LEN;
 
-/// An entry of a copy.
+/// One entry of a replica.
 #[derive(Debug, PartialEq, Eq)]
 struct Entry {
     key: u32,
@@ -23,11 +25,11 @@ struct Entry {
     value: Vec<u8>,
 }
 
-/// Compares the copies that the members of `map` have.
+/// Compares the in-sync replicas of every slot that holds keys.
 ///
 /// # Errors
 ///
-/// Two that differ.
+/// Returns `copies-differ` if two replicas at the same position differ.
 pub fn compare(nodes: &[&Node], map: &Map) -> Result<(), Anomaly> {
     for slot in (0..GROUPS).map(|group| slot_of(group * GROUP_LEN)) {
         let is_in_sync = |node: &&&Node| {
@@ -57,7 +59,8 @@ pub fn compare(nodes: &[&Node], map: &Map) -> Result<(), Anomaly> {
     Ok(())
 }
 
-/// What a node has of a slot, and up to which operation; `None`: it has served all slots alone until now.
+/// Returns the last sequence number and the entries of a node's replica. Returns `None` if the node
+/// has always been the only member.
 fn copy_of(node: &Node, slot: Slot) -> Option<(Seq, Vec<Entry>)> {
     let cell = node.shards().read(node.shards().shard_of(slot));
     let last = cell.replicas()?.last(slot);
@@ -68,7 +71,8 @@ fn copy_of(node: &Node, slot: Slot) -> Option<(Seq, Vec<Entry>)> {
         let found = cell.shard().peek(NamespaceId::DEFAULT, bytes, at, UnixTime(0));
         let Lookup::Hit(entry) = found else { return None };
         if entry.deadlines() != Deadlines::NEVER {
-            // A copy that is filled after its end is not given it, though it may still be at the primary.
+            // A replica synced after the deadline does not receive the entry, although the primary
+            // may still hold it.
             return None;
         }
         let value = match entry.value() {

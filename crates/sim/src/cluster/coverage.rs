@@ -1,11 +1,17 @@
-//! What has to happen in the cluster's runs, and in which share of them: seeds of full length, some dozens of them.
+//! Coverage requirements for the cluster systems: the events that must occur, and in what share of
+//! the seeds.
 //!
-//! `map.…` are the commands of the metadata log, `fence.…`, `accusation.…`, `removal.…`, `death.…`, `room.…`, `lead.…`, `session.…`, `answer.…` and `detour.…` arms of the protocol
-//! ([`ringhold_cluster::testing::coverage`]), `fault.…` the simulator's faults, `own.…` those of [`super::faults`].
+//! The shares assume several dozen full-length seeds. The prefix of an event gives its source:
+//!
+//! - `map`: commands of the metadata log.
+//! - `fence`, `accusation`, `removal`, `death`, `room`, `lead`, `session`, `answer` and `detour`:
+//!   branches of the protocol ([`ringhold_cluster::testing::coverage`]).
+//! - `fault`: the simulator's generic faults.
+//! - `own`: the cluster-specific faults in [`super::faults`].
 
 use crate::coverage::{Minimum, minimum, rare};
 
-/// Where there is memory enough.
+/// Requirements for `cluster`.
 pub const MINIMUMS: &[Minimum] = &[
     minimum("cluster.publish", 100),
     minimum("cluster.forwarded", 100),
@@ -109,7 +115,7 @@ pub const MINIMUMS: &[Minimum] = &[
     minimum("detour.repeated", 10),
 ];
 
-/// Where clients decide as the library's do.
+/// Requirements for `cluster-library`.
 pub const MINIMUMS_LIBRARY: [Minimum; 7] = [
     minimum("cluster.asked-again", 90),
     minimum("cluster.in-doubt", 20),
@@ -120,7 +126,7 @@ pub const MINIMUMS_LIBRARY: [Minimum; 7] = [
     minimum("near.gap", 20),
 ];
 
-/// Where memory is tight.
+/// Requirements for `cluster-tight`.
 pub const MINIMUMS_TIGHT: [Minimum; 9] = [
     minimum("cluster.evicted", 90),
     minimum("cluster.long-value", 90),
@@ -133,11 +139,11 @@ pub const MINIMUMS_TIGHT: [Minimum; 9] = [
     minimum("removal.gave-up", 20),
 ];
 
-/// Where the keys are in a relaxed namespace.
+/// Requirements for `cluster-relaxed`.
 pub const MINIMUMS_RELAXED: &[Minimum] =
     &[minimum("relaxed.may-be-lost", 50), minimum("relaxed.may-be-stale", 30)];
 
-/// Where a takeover is forced.
+/// Requirements for `cluster-takeover`.
 pub const MINIMUMS_TAKEOVER: &[Minimum] = &[
     minimum("cluster.taken-over", 90),
     minimum("takeover.by-voter", 10),

@@ -1,4 +1,4 @@
-//! Operations as HTTP requests, and their answers.
+//! Encodes operations as HTTP requests and parses the responses.
 
 use std::io::Write;
 
@@ -6,11 +6,11 @@ use super::{Answer, Form, done, number_of, text_of};
 use crate::cluster::tag_of;
 use crate::history::Operation;
 
-/// Appends the request for an operation in this form; a `Cas` expects `version`, or a lease.
+/// Appends the request for an operation. A `Cas` is conditional on `version` or on a fill lease.
 ///
 /// # Panics
 ///
-/// For a `SetMany` or a `GetMany`, which HTTP cannot say.
+/// Panics for `SetMany` and `GetMany`, which are sent only over RESP.
 pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: &mut Vec<u8>) {
     let mut say = |method: &str, key: u32, query: &str, fields: &str, body: &str| {
         let (tag, _) = tag_of(key);
@@ -47,11 +47,11 @@ pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: 
     }
 }
 
-/// Takes the answer to an operation out of what has come; `None`: it is not whole.
+/// Consumes the response to an operation from `stream`. Returns `None` if it is incomplete.
 ///
 /// # Panics
 ///
-/// When it is none that the operation can have.
+/// Panics if the response is not valid for the operation.
 pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) -> Option<Answer> {
     let text = core::str::from_utf8(stream).expect("answers of a run are text");
     let (first, mut rest) = text.split_once('\n')?;
@@ -96,7 +96,7 @@ pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) ->
         }
         (_, "202") if form == Form::Lease => Answer::LeaseLost,
         (_, "412") if matches!(form, Form::Fill(_)) => Answer::LeaseLost,
-        // The key is there.
+        // The key already exists.
         (_, "200") if form == Form::Lease => done(0, 0, false),
         (Operation::Cas { .. }, "412" | "404") => done(0, 0, false),
         (Operation::Set(..) | Operation::SetFor(..) | Operation::Cas { .. }, "201" | "204") => {

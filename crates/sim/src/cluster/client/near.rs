@@ -1,4 +1,7 @@
-//! What a client keeps of what it has read, as the library's does: when a value can be used is decided by [`Freshness`], which learns from each node what was changed.
+//! A simulated client's near cache, modeled on the one in the client library.
+//!
+//! The client polls each node for invalidations, and [`Freshness`] decides whether a cached value
+//! is still usable.
 
 use std::collections::BTreeMap;
 
@@ -12,45 +15,46 @@ use crate::cluster::node::PORT_CHANGES;
 use crate::history::{CallId, Key, Value};
 use crate::machine::{Address, ConnId, HostId, Input, Output, Outputs};
 
-/// How long ago a value may have been overwritten, by the client's clock.
+/// Maximum time that a value may be used after it was overwritten, on the client's clock.
 const MAX_STALENESS: Duration = Duration::from_millis(400);
-/// Between two questions to a node.
+/// Interval between invalidation polls of one node.
 const PERIOD: Duration = Duration::from_millis(130);
-/// An answer that takes longer is waited for no more.
+/// Timeout of an invalidation poll.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// It reads so many keys, which are written more seldom than others: the last ones.
+/// Number of keys that the client reads. It uses the last keys, which are written less often than
+/// others.
 const KEYS: u32 = 4;
 
-/// A value that was read.
+/// A cached value.
 #[derive(Clone, Copy, Debug)]
 struct Kept {
     value: Value,
     reading: Reading,
-    /// Who read it, and when.
+    /// The call that read the value. `sent` is the time of its request.
     call: CallId,
     sent: Instant,
 }
 
-/// A node that is asked what was changed.
+/// The state of invalidation polling for one node.
 #[derive(Debug, Default)]
 struct Asked {
     conn: Option<ConnId>,
     is_open: bool,
     since: Option<Position>,
-    /// When the question was sent that was not answered yet.
+    /// Send time of the poll in flight, if any.
     sent: Option<Instant>,
     next_at: Instant,
 }
 
-/// The values.
+/// The near cache of one client.
 #[derive(Debug)]
 pub(super) struct Near {
     freshness: Freshness,
     kept: BTreeMap<Key, Kept>,
-    /// The number of all keys.
+    /// Total number of keys in the run.
     keys: u32,
-    /// Index: host.
+    /// Polling state, indexed by host.
     nodes: Vec<Asked>,
 }
 
@@ -60,12 +64,12 @@ impl Near {
         Self { freshness: Freshness::new(), kept: BTreeMap::new(), keys, nodes }
     }
 
-    /// Which key is read instead of this one.
+    /// Maps any key to one of the few keys that this client caches.
     pub(super) fn favourite(&self, key: Key) -> Key {
         Key(self.keys.saturating_sub(1 + key.0 % KEYS))
     }
 
-    /// Uses the value of a key that is kept, if that is new enough.
+    /// Serves a key from the cache if its value is fresh enough. Returns whether it did.
     pub(super) fn recall(&mut self, key: Key, now: Instant, out: &mut Outputs) -> bool {
         let Some(kept) = self.kept.get(&key) else { return false };
         match self.freshness.age(&kept.reading, now) {
@@ -87,23 +91,23 @@ impl Near {
         true
     }
 
-    /// Begins to read a key.
+    /// Records the start of a read.
     pub(super) fn read(&self, key: Key, now: Instant) -> Reading {
         self.freshness.read(name_of(key.0).as_bytes(), now)
     }
 
-    /// Keeps what was read.
+    /// Caches the value returned by a read.
     pub(super) fn keep(&mut self, key: Key, value: Value, (call, reading): (CallId, Reading)) {
         let sent = reading.sent();
         self.kept.insert(key, Kept { value, reading, call, sent });
     }
 
-    /// Notes that a write of a key begins or ends.
+    /// Records the start or end of a write to a key.
     pub(super) fn write(&self, key: Key) {
         drop(self.freshness.write(name_of(key.0).as_bytes()));
     }
 
-    /// Asks the nodes whose turn it is.
+    /// Polls the nodes that are due, and closes connections whose poll timed out.
     pub(super) fn tick(&mut self, now: Instant, conn_next: &mut u32, out: &mut Outputs) {
         for (host, node) in (0..).map(HostId).zip(&mut self.nodes) {
             if node.sent.is_some_and(|sent| now.since(sent) > PATIENCE)
@@ -128,18 +132,19 @@ impl Near {
         }
     }
 
-    /// The node that is asked on a connection.
+    /// Returns the polling state that owns a connection.
     fn node(&mut self, conn: ConnId) -> Option<&mut Asked> {
         self.nodes.iter_mut().find(|node| node.conn == Some(conn))
     }
 
-    /// Takes what is about a connection to a node that is asked; false: it is about another one.
+    /// Handles an input for a polling connection. Returns false for any other input.
     pub(super) fn step(&mut self, now: Instant, input: &Input<'_>, out: &mut Outputs) -> bool {
         match input {
             Input::Opened(conn) => {
                 let Some(node) = self.node(*conn) else { return false };
                 node.is_open = true;
-                // The question is as old as it is when it is sent, not when it was to be.
+                // Freshness counts from the time the poll is actually sent, not from when it was
+                // due.
                 node.sent = Some(now);
                 node.ask(*conn, out);
             }

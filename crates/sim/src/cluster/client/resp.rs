@@ -1,7 +1,7 @@
-//! Operations as RESP commands, and their answers.
+//! Encodes operations as RESP commands and parses the replies.
 //!
-//! A `SetMany` is an `MSET`, or a transaction. A `Cas` is a transaction on a watched key, in two requests: what the key has is asked
-//! for first.
+//! A `SetMany` is sent as `MSET` or as a transaction. A `Cas` takes two round trips: `WATCH` and
+//! `GET` first, then a transaction.
 
 use std::io::Write;
 
@@ -10,7 +10,7 @@ use crate::cluster::name_of;
 use crate::history::{Key, Operation, Value};
 use crate::machine::HostId;
 
-/// Appends what asks for an operation.
+/// Appends the commands for an operation.
 pub(super) fn request(operation: &Operation, form: Form, out: &mut Vec<u8>) {
     let name = |key: &Key| name_of(key.0).as_bytes();
     let mut say = |words: &[&[u8]]| {
@@ -58,7 +58,7 @@ pub(super) fn request(operation: &Operation, form: Form, out: &mut Vec<u8>) {
     }
 }
 
-/// A reply.
+/// A RESP reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Word {
     Simple(String),
@@ -68,7 +68,7 @@ enum Word {
     Array(Option<Vec<Self>>),
 }
 
-/// Takes a reply off the front of `text`; `None`: it is not whole.
+/// Parses one reply from the front of `text`. Returns `None` if it is incomplete.
 fn word(text: &mut &str) -> Option<Word> {
     let (line, mut rest) = text.split_once('\n')?;
     let line = line.strip_suffix('\r').expect("a line ends with both");
@@ -96,11 +96,11 @@ fn word(text: &mut &str) -> Option<Word> {
     Some(word)
 }
 
-/// Takes the answer to an operation out of what has come; `None`: it is not whole.
+/// Consumes the replies to an operation from `stream`. Returns `None` if they are incomplete.
 ///
 /// # Panics
 ///
-/// When it is none that the operation can have.
+/// Panics if a reply is not valid for the operation.
 pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) -> Option<Answer> {
     let mut text = core::str::from_utf8(stream).expect("answers of a run are text");
     let count = match (form, operation) {
@@ -116,7 +116,7 @@ pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) ->
     Some(match (form, operation) {
         (Form::Watch, Operation::Cas { expected, .. }) => watched(&words, last, *expected),
         (Form::Transaction, _) if words.iter().any(|word| matches!(word, Word::Error(_))) => {
-            // It is refused whole.
+            // An error while queuing aborts the entire transaction.
             let error = words.iter().find_map(|word| match word {
                 Word::Error(text) => Some(failed(text)),
                 Word::Simple(_) | Word::Integer(_) | Word::Bulk(_) | Word::Array(_) => None,
@@ -132,7 +132,7 @@ pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) ->
     })
 }
 
-/// What an error says of a request.
+/// Classifies an error reply by its code.
 fn failed(text: &str) -> Answer {
     match text.split(' ').next() {
         Some("TRYAGAIN" | "CLUSTERDOWN") => Answer::NotServed,
@@ -168,10 +168,11 @@ fn plain(operation: &Operation, word: Word) -> Answer {
     }
 }
 
-/// Whether the watched key has what is expected, so that the transaction may follow.
+/// Interprets the replies to `WATCH` and `GET`. The transaction follows only if the key holds
+/// `expected`.
 fn watched(before: &[Word], value: Word, expected: Value) -> Answer {
     match (before, value) {
-        // Keys are watched at their primary alone.
+        // A key can be watched only on its primary.
         ([Word::Error(text)], _) if text.starts_with("ERR a key of another node") => {
             Answer::NotServed
         }
@@ -183,10 +184,11 @@ fn watched(before: &[Word], value: Word, expected: Value) -> Answer {
     }
 }
 
-/// What a transaction was answered with. Of one on several slots parts may have failed.
+/// Interprets the reply to `EXEC`. A transaction that spans slots may fail in part, which leaves it
+/// in doubt.
 fn executed(word: Word) -> Answer {
     let words = match word {
-        // The watched key was changed.
+        // The watched key was modified.
         Word::Array(None) => return Answer::NotServed,
         Word::Error(text) if text.starts_with("ERR a transaction with watched keys") => {
             return Answer::NotServed;
