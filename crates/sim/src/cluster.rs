@@ -163,37 +163,37 @@ pub struct Cluster {
 pub const ENTRIES: [Entry; 9] = [
     Entry {
         name: "cluster",
-        about: "Ringhold's cluster: nothing may be found",
+        about: "the Ringhold cluster under all faults that it must tolerate",
         is_right: true,
         make: || Box::new(Cluster::default()),
     },
     Entry {
         name: "cluster-tight",
-        about: "the same with less memory than what is written",
+        about: "the cluster with less memory than the clients write",
         is_right: true,
         make: || Box::new(Cluster { form: Form::Tight, ..Cluster::default() }),
     },
     Entry {
         name: "cluster-pair",
-        about: "two nodes, one of which decides",
+        about: "two nodes, one of which is the sole voter",
         is_right: true,
         make: || Box::new(Cluster { form: Form::Pair, ..Cluster::default() }),
     },
     Entry {
         name: "cluster-witness",
-        about: "two nodes and a witness: either may die",
+        about: "two nodes and a witness; either node may fail",
         is_right: true,
         make: || Box::new(Cluster { form: Form::Witness, ..Cluster::default() }),
     },
     Entry {
         name: "cluster-one-link",
-        about: "three nodes, of which two do not hear each other: no client waits for long",
+        about: "three nodes with a cut link; no client may stall for long",
         is_right: true,
         make: || Box::new(Cluster { form: Form::OneLink, ..Cluster::default() }),
     },
     Entry {
         name: "cluster-library",
-        about: "the cluster with clients that ask again, as the library's do",
+        about: "the cluster with clients that route and retry like the client library",
         is_right: true,
         make: || Box::new(Cluster { form: Form::Library, ..Cluster::default() }),
     },
@@ -205,13 +205,13 @@ pub const ENTRIES: [Entry; 9] = [
     },
     Entry {
         name: "cluster-takeover",
-        about: "a majority of the voters is gone for good, and an operator forces a takeover",
+        about: "a majority of the voters is lost and an operator forces a takeover",
         is_right: true,
         make: || Box::new(Cluster { form: Form::Takeover, ..Cluster::default() }),
     },
     Entry {
         name: "cluster-evicting",
-        about: "three nodes, of which one evicts while the others do not hear it",
+        about: "three nodes, one of which evicts while its messages are blocked",
         is_right: true,
         make: || Box::new(Cluster { form: Form::Evicting, ..Cluster::default() }),
     },
@@ -404,7 +404,7 @@ impl Cluster {
             if let Some((slot, check)) = post.voided.iter().find(|it| !is_excused(it.0)) {
                 return Err(Anomaly {
                     kind: "void",
-                    text: format!("{me:?} {slot:?} failed {check}"),
+                    text: format!("{me:?} {slot:?} failed check {check}"),
                 });
             }
         }
@@ -416,7 +416,7 @@ impl Cluster {
         let wait = self.begun_at.get().and_then(|begin| longest_wait(world, begin));
         match wait.filter(|wait| is_bounded && wait.0 > WAIT_MAX) {
             Some((wait, client, since)) => {
-                let text = format!("{client} waited for {wait:?} from {since} on");
+                let text = format!("{client} stalled for {wait:?} from {since}");
                 Err(Anomaly { kind: "wait", text })
             }
             None => Ok(()),
@@ -491,7 +491,7 @@ impl System for Cluster {
         }
         if prng.chance(1, 2) && !matches!(self.form, Form::OneLink | Form::Takeover) && !is_renamed
         {
-            let nodes = u8::try_from(hosts).expect("few nodes");
+            let nodes = u8::try_from(hosts).expect("the node count fits in a u8");
             let has_modes = has_own && self.form != Form::Relaxed;
             let factory = move |birth: &Birth<'_>| -> Box<dyn Machine> {
                 Box::new(Operator::new(birth.seed, nodes, has_modes))
@@ -580,7 +580,7 @@ impl System for Cluster {
             .find(|&slot| map.slot(slot).generation.0 > 1 + u64::from(doomed.contains(slot)));
         match reset {
             Some(slot) if self.mode == Some(Mode::OneAtATime) => {
-                let text = format!("{slot:?} lost every copy: {:?}", map.slot(slot));
+                let text = format!("{slot:?} lost all replicas: {:?}", map.slot(slot));
                 Err(Anomaly { kind: "lost", text })
             }
             _ => self.check_waits(world),

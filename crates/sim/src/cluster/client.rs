@@ -221,7 +221,7 @@ impl Client {
     /// cache for the last few of the `keys` keys.
     #[must_use]
     pub fn of_the_library(mut self, keys: u32) -> Self {
-        let count = u16::try_from(self.nodes).expect("there are few");
+        let count = u16::try_from(self.nodes).expect("the node count fits in a u16");
         // Half of the clients of each protocol get a routing table.
         let is_mapped = self.number / 2 % 2 == 1;
         let table = if is_mapped { self.any_table() } else { Table::unknown(count) };
@@ -233,10 +233,10 @@ impl Client {
     /// Generates a random routing table that may never have matched the cluster. Replies must be
     /// correct however wrong the table is.
     fn any_table(&mut self) -> Table {
-        let count = u16::try_from(self.nodes).expect("there are few");
+        let count = u16::try_from(self.nodes).expect("the node count fits in a u16");
         let mut any_node = || {
             let node = self.prng.below(count.into());
-            NodeIdx(u16::try_from(node).expect("there are few"))
+            NodeIdx(u16::try_from(node).expect("a node index fits in a u16"))
         };
         let mut owners = || {
             let mut owners = Owners::NONE;
@@ -262,7 +262,7 @@ impl Client {
         let Some(call) = current.decided.as_mut().filter(|_| !table.owners(slot).is_empty()) else {
             return;
         };
-        let node = call.target(table, slot, |_| true).expect("there are nodes");
+        let node = call.target(table, slot, |_| true).expect("the routing table has nodes");
         let host = HostId(u32::from(node.0));
         if self.conn.is_none() || self.host != host {
             self.told = Some(host);
@@ -278,13 +278,13 @@ impl Client {
         };
         let Some(call) = &mut current.decided else { return false };
         let past = self.patience.saturating_sub(current.deadline.since(now));
-        let node = NodeIdx(u16::try_from(self.host.0).expect("there are few"));
+        let node = NodeIdx(u16::try_from(self.host.0).expect("a node index fits in a u16"));
         let when = || (past, self.prng.next_u64());
         let outcome = match call.judge(heard, (node, table), when, budget) {
             Next::Again { after } => {
                 out.cover("cluster.asked-again");
                 let slot = slot_of(key_of(&current.operation));
-                let next = call.target(table, slot, |_| true).expect("there are nodes");
+                let next = call.target(table, slot, |_| true).expect("the routing table has nodes");
                 self.told = Some(HostId(u32::from(next.0)));
                 current.is_sent = false;
                 current.retry_at = Some(now.after(after));
@@ -294,7 +294,7 @@ impl Client {
             }
             Next::Unknown => Outcome::Unknown,
             Next::NotDone => Outcome::NotApplied,
-            Next::Take => unreachable!("only failures are judged"),
+            Next::Take => unreachable!("only failures reach the retry policy"),
         };
         self.finish(now, outcome, out);
         true
@@ -513,7 +513,7 @@ impl Client {
             }
             Answer::Moved(_) => Outcome::NotApplied,
             Answer::CrossSlot => {
-                assert!(matches!(current.operation, Operation::SetMany(_)), "it has one key");
+                assert!(matches!(current.operation, Operation::SetMany(_)), "CROSSSLOT for an operation in a single slot");
                 out.cover("cluster.cross-slot");
                 Outcome::NotApplied
             }
@@ -629,9 +629,9 @@ fn text_of(value: Value) -> String {
 fn number_of(text: &str) -> u64 {
     let (digits, padding) = text.split_at(text.find('.').unwrap_or(text.len()));
     let is_uniform = padding.is_empty() || padding[1..] == padding[..padding.len() - 1];
-    assert!(is_uniform, "a value is read as it was written");
-    let number = digits.parse().expect("a value is a number");
-    assert_eq!(padding.len(), Value(number).padding_len(), "a value is read whole");
+    assert!(is_uniform, "the padding of a value is corrupt");
+    let number = digits.parse().expect("a value starts with a number");
+    assert_eq!(padding.len(), Value(number).padding_len(), "a value has the wrong length");
     number
 }
 

@@ -46,7 +46,7 @@ pub fn compare(nodes: &[&Node], map: &Map) -> Result<(), Anomaly> {
                     lone.map(|entry| (entry.key, entry.version)).collect::<Vec<_>>()
                 };
                 let text = format!(
-                    "{slot:?} at {:?}: only one has {:?}, only the other {:?}",
+                    "{slot:?} at {:?}: only one replica has {:?}, only the other has {:?}",
                     copy.0,
                     lone(&other.1, &copy.1),
                     lone(&copy.1, &other.1)

@@ -19,7 +19,7 @@ pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: 
             out,
             "{method} /v1/keys/%7B{tag}%7D{key}{query} HTTP/1.1\r\nhost: localhost\r\n{fields}content-length: {len}\r\n\r\n{body}"
         )
-        .expect("writing to memory");
+        .expect("writing to a Vec cannot fail");
     };
     match operation {
         Operation::Get(key) => say("GET", key.0, "", "", ""),
@@ -42,7 +42,7 @@ pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: 
             say("PUT", key.0, "", &fields, &text_of(*value));
         }
         Operation::SetMany(_) | Operation::GetMany(_) => {
-            unreachable!("several keys are named with RESP")
+            unreachable!("multi-key operations use RESP")
         }
     }
 }
@@ -53,7 +53,7 @@ pub(super) fn request((operation, form, version): (&Operation, Form, u64), out: 
 ///
 /// Panics if the response is not valid for the operation.
 pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) -> Option<Answer> {
-    let text = core::str::from_utf8(stream).expect("answers of a run are text");
+    let text = core::str::from_utf8(stream).expect("responses in a simulation are UTF-8");
     let (first, mut rest) = text.split_once('\n')?;
     let status = first.split(' ').nth(1).unwrap_or_default();
     let mut fields = Vec::with_capacity(16);
@@ -77,7 +77,7 @@ pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) ->
     let len: usize = field("content-length").and_then(|len| len.parse().ok()).unwrap_or(0);
     let body = rest.get(..len)?;
     let version = || {
-        let tag = field("etag").expect("an entry has a version");
+        let tag = field("etag").expect("the response has an ETag");
         tag.trim_matches('"').parse().expect("a version is a number")
     };
     let answer = match (operation, status) {
@@ -91,7 +91,7 @@ pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) ->
         (Operation::Delete(_), "404") => done(0, 0, false),
         (Operation::Delete(_), "204") => done(0, 0, true),
         (_, "201") if form == Form::Lease => {
-            let lease = field("ringhold-fill-lease").expect("who is to fill has a lease");
+            let lease = field("ringhold-fill-lease").expect("a granted fill lease has a number");
             Answer::Leased(lease.parse().expect("a lease is a number"))
         }
         (_, "202") if form == Form::Lease => Answer::LeaseLost,
@@ -102,7 +102,7 @@ pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) ->
         (Operation::Set(..) | Operation::SetFor(..) | Operation::Cas { .. }, "201" | "204") => {
             done(0, version(), true)
         }
-        _ => panic!("{operation:?} was answered with {text}"),
+        _ => panic!("unexpected response to {operation:?}: {text}"),
     };
     stream.clear();
     Some(answer)

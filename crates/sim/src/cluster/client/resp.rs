@@ -14,9 +14,9 @@ use crate::machine::HostId;
 pub(super) fn request(operation: &Operation, form: Form, out: &mut Vec<u8>) {
     let name = |key: &Key| name_of(key.0).as_bytes();
     let mut say = |words: &[&[u8]]| {
-        write!(out, "*{}\r\n", words.len()).expect("writing to memory");
+        write!(out, "*{}\r\n", words.len()).expect("writing to a Vec cannot fail");
         for word in words {
-            write!(out, "${}\r\n", word.len()).expect("writing to memory");
+            write!(out, "${}\r\n", word.len()).expect("writing to a Vec cannot fail");
             out.extend_from_slice(word);
             out.extend_from_slice(b"\r\n");
         }
@@ -71,13 +71,13 @@ enum Word {
 /// Parses one reply from the front of `text`. Returns `None` if it is incomplete.
 fn word(text: &mut &str) -> Option<Word> {
     let (line, mut rest) = text.split_once('\n')?;
-    let line = line.strip_suffix('\r').expect("a line ends with both");
+    let line = line.strip_suffix('\r').expect("a line ends with CRLF");
     let (kind, line) = line.split_at_checked(1)?;
     let len = || line.parse::<usize>().ok();
     let word = match kind {
         "+" => Word::Simple(line.to_owned()),
         "-" => Word::Error(line.to_owned()),
-        ":" => Word::Integer(line.parse().expect("a number")),
+        ":" => Word::Integer(line.parse().expect("an integer reply holds a number")),
         "$" => Word::Bulk(match len() {
             None => None,
             Some(len) => {
@@ -90,7 +90,7 @@ fn word(text: &mut &str) -> Option<Word> {
             None => None,
             Some(len) => Some((0..len).map(|_| word(&mut rest)).collect::<Option<_>>()?),
         }),
-        _ => panic!("no reply begins with {kind}{line}"),
+        _ => panic!("invalid RESP reply: {kind}{line}"),
     };
     *text = rest;
     Some(word)
@@ -102,7 +102,7 @@ fn word(text: &mut &str) -> Option<Word> {
 ///
 /// Panics if a reply is not valid for the operation.
 pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) -> Option<Answer> {
-    let mut text = core::str::from_utf8(stream).expect("answers of a run are text");
+    let mut text = core::str::from_utf8(stream).expect("replies in a simulation are UTF-8");
     let count = match (form, operation) {
         (Form::Plain | Form::Lease | Form::Fill(_), _) => 1,
         (Form::Watch, _) => 2,
@@ -110,9 +110,9 @@ pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) ->
         (Form::Transaction, _) => 3,
     };
     let mut words = (0..count).map(|_| word(&mut text)).collect::<Option<Vec<_>>>()?;
-    assert!(text.is_empty(), "nothing comes that was not asked for");
+    assert!(text.is_empty(), "received more replies than requests");
     stream.clear();
-    let last = words.pop().expect("there is one");
+    let last = words.pop().expect("there is at least one reply");
     Some(match (form, operation) {
         (Form::Watch, Operation::Cas { expected, .. }) => watched(&words, last, *expected),
         (Form::Transaction, _) if words.iter().any(|word| matches!(word, Word::Error(_))) => {
@@ -121,11 +121,11 @@ pub(super) fn answer(operation: &Operation, form: Form, stream: &mut Vec<u8>) ->
                 Word::Error(text) => Some(failed(text)),
                 Word::Simple(_) | Word::Integer(_) | Word::Bulk(_) | Word::Array(_) => None,
             });
-            error.expect("there is one")
+            error.expect("the match guard found an error")
         }
         (Form::Transaction, _) => {
             let is_taken = |word: &Word| matches!(word, Word::Simple(text) if text == "OK" || text == "QUEUED");
-            assert!(words.iter().all(is_taken), "{operation:?} was answered with {words:?}");
+            assert!(words.iter().all(is_taken), "unexpected replies to {operation:?}: {words:?}");
             executed(last)
         }
         _ => plain(operation, last),
@@ -141,9 +141,9 @@ fn failed(text: &str) -> Answer {
         Some("CROSSSLOT") => Answer::CrossSlot,
         Some("MOVED") => {
             let host = text.rsplit(' ').next().and_then(|at| at.split_once(':')?.0.parse().ok());
-            Answer::Moved(HostId(host.expect("an address is a host and a port")))
+            Answer::Moved(HostId(host.expect("MOVED carries a host and a port")))
         }
-        _ => panic!("an error that no operation can have: {text}"),
+        _ => panic!("unexpected error reply: {text}"),
     }
 }
 
@@ -154,7 +154,7 @@ fn plain(operation: &Operation, word: Word) -> Answer {
         (Operation::Get(_), Word::Bulk(Some(text))) => done(number_of(&text), 0, true),
         (Operation::GetMany(keys), Word::Array(Some(words))) if words.len() == keys.len() => {
             let value = |word: Word| {
-                let Word::Bulk(text) = word else { panic!("a value was told as {word:?}") };
+                let Word::Bulk(text) = word else { panic!("unexpected element in an MGET reply: {word:?}") };
                 text.map_or(Value::ABSENT, |text| Value(number_of(&text)))
             };
             Answer::Values(words.into_iter().map(value).collect())
@@ -164,7 +164,7 @@ fn plain(operation: &Operation, word: Word) -> Answer {
         (Operation::Set(..) | Operation::SetFor(..) | Operation::SetMany(_), Word::Simple(_)) => {
             done(0, 0, true)
         }
-        (_, word) => panic!("{operation:?} was answered with {word:?}"),
+        (_, word) => panic!("unexpected reply to {operation:?}: {word:?}"),
     }
 }
 
@@ -180,7 +180,7 @@ fn watched(before: &[Word], value: Word, expected: Value) -> Answer {
         (_, Word::Error(text)) => failed(&text),
         (_, Word::Bulk(Some(text))) if number_of(&text) == expected.0 => Answer::Watched,
         (_, Word::Bulk(_)) => done(0, 0, false),
-        (_, word) => panic!("a watched key was told as {word:?}"),
+        (_, word) => panic!("unexpected reply to GET of a watched key: {word:?}"),
     }
 }
 
@@ -196,7 +196,7 @@ fn executed(word: Word) -> Answer {
         Word::Error(text) => return failed(&text),
         Word::Array(Some(words)) => words,
         Word::Simple(_) | Word::Integer(_) | Word::Bulk(_) => {
-            panic!("a transaction was answered with {word:?}")
+            panic!("unexpected reply to EXEC: {word:?}")
         }
     };
     let mut answers = words.into_iter().map(|word| {
@@ -206,6 +206,6 @@ fn executed(word: Word) -> Answer {
         assert_eq!(word, Word::Simple("OK".to_owned()), "each command is a SET");
         done(0, 0, true)
     });
-    let first = answers.next().expect("there are commands");
+    let first = answers.next().expect("a transaction has commands");
     if answers.all(|answer| answer == first) { first } else { Answer::InDoubt }
 }
