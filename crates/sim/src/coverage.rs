@@ -1,68 +1,69 @@
-//! Counts named events, so that a run of many seeds says what it exercised.
+//! Counts named events, so that a run of many seeds can report which paths it exercised.
 
 use std::collections::BTreeMap;
 
-/// How often each named event happened in one seed.
+/// The number of occurrences of each named event in one seed.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
     counts: BTreeMap<&'static str, u64>,
 }
 
 impl Coverage {
-    /// Counts an event once.
+    /// Counts one occurrence of an event.
     pub fn count(&mut self, event: &'static str) {
         self.add(event, 1);
     }
 
-    /// Counts an event so many times.
+    /// Counts `times` occurrences of an event.
     pub fn add(&mut self, event: &'static str, times: u64) {
         *self.counts.entry(event).or_default() += times;
     }
 
-    /// How often an event happened.
+    /// Returns the number of occurrences of an event.
     #[must_use]
     pub fn of(&self, event: &str) -> u64 {
         self.counts.get(event).copied().unwrap_or(0)
     }
 
-    /// Events and counts, by name.
+    /// Returns the events and their counts, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.counts.iter().map(|(&event, &count)| (event, count))
     }
 }
 
-/// In how many seeds each event happened.
+/// Coverage aggregated over many seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Shares {
     seeds: u64,
     events: BTreeMap<&'static str, (u64, u64)>,
 }
 
-/// An event that must happen in a share of the seeds.
+/// A requirement that an event occurs in a minimum share of the seeds.
 #[derive(Clone, Copy, Debug)]
 pub struct Minimum {
-    /// The event.
+    /// Name of the event.
     pub event: &'static str,
-    /// In how many of a hundred seeds, 0 to 100.
+    /// Minimum percentage of seeds, from 0 to 100.
     pub percent: u64,
-    /// It is asked for only in a run of so many seeds, and then at least once.
+    /// The requirement applies only to runs of at least this many seeds. The event must then occur
+    /// at least once.
     pub seeds_min: u64,
 }
 
-/// An event that must happen in so many of a hundred seeds.
+/// Requires an event in at least `percent` percent of the seeds.
 #[must_use]
 pub const fn minimum(event: &'static str, percent: u64) -> Minimum {
     Minimum { event, percent, seeds_min: 0 }
 }
 
-/// An event that must happen at least once in a run of so many seeds or more.
+/// Requires an event at least once in any run of `seeds_min` or more seeds.
 #[must_use]
 pub const fn rare(event: &'static str, seeds_min: u64) -> Minimum {
     Minimum { event, percent: 0, seeds_min }
 }
 
 impl Shares {
-    /// Adds one seed.
+    /// Adds the coverage of one seed.
     pub fn add(&mut self, coverage: &Coverage) {
         self.seeds += 1;
         for (event, count) in coverage.iter() {
@@ -72,14 +73,14 @@ impl Shares {
         }
     }
 
-    /// Percent of the seeds in which an event happened, rounded down.
+    /// Returns the percentage of seeds in which an event occurred, rounded down.
     #[must_use]
     pub fn percent(&self, event: &str) -> u64 {
         let seeds = self.events.get(event).map_or(0, |counts| counts.0);
         (seeds * 100).checked_div(self.seeds).unwrap_or(0)
     }
 
-    /// The minimums that were not reached.
+    /// Returns the requirements that were not met.
     pub fn missed(&self, minimums: &[Minimum]) -> Vec<Minimum> {
         let is_missed = |one: &Minimum| {
             self.percent(one.event) < one.percent || !self.events.contains_key(one.event)
@@ -91,7 +92,7 @@ impl Shares {
             .collect()
     }
 
-    /// One line per event: name, percent of seeds, times in all.
+    /// Formats one line per event: its name, the percentage of seeds and the total count.
     pub fn lines(&self) -> impl Iterator<Item = String> {
         self.events.iter().map(|(event, (_, times))| {
             format!("{event:<28} {:>3} % {times:>9} times", self.percent(event))

@@ -1,29 +1,30 @@
-//! A running digest of everything that happened: two runs of one seed are the same if their digests are.
+//! A running hash of all events, used to check that two runs of a seed are identical.
 //!
-//! Not cryptographic; it only has to notice a difference. Multiply and fold, as in wyhash.
+//! The hash is not cryptographic, because it only has to detect differences. It multiplies and
+//! folds, as wyhash does.
 
-/// The digest so far.
+/// The current hash state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Digest(pub u64);
 
 const FACTOR: u64 = 0x9E37_79B9_7F4A_7C15;
 
 impl Digest {
-    /// The digest of nothing.
+    /// Creates the digest of an empty input.
     #[must_use]
     pub fn new() -> Self {
         Self(0x243F_6A88_85A3_08D3)
     }
 
-    /// Adds a number.
+    /// Hashes a number.
     pub fn add(&mut self, number: u64) {
         self.0 = mixed(self.0 ^ number);
     }
 
-    /// Adds bytes, and how many there were.
+    /// Hashes a byte string and its length.
     pub fn add_bytes(&mut self, bytes: &[u8]) {
         self.add(bytes.len() as u64);
-        // Four words at a time, which do not wait for each other.
+        // Four independent lanes let the CPU overlap the multiplications.
         let (blocks, bytes) = bytes.as_chunks::<32>();
         let mut lanes = [0_u64; 4];
         for block in blocks {
@@ -53,14 +54,14 @@ impl Default for Digest {
     }
 }
 
-/// The halves of a 128-bit product, folded; `number` 0 does not stay 0.
+/// Mixes a number by folding the halves of a 128-bit product. Zero does not map to zero.
 pub(crate) fn mixed(number: u64) -> u64 {
     let wide = u128::from(number ^ 0xD1B5_4A32_D192_ED03) * u128::from(FACTOR);
     let [low, high] = halves(wide);
     low ^ high ^ number.rotate_left(32)
 }
 
-/// The low and the high 64 bits.
+/// Splits a number into its low and high 64 bits.
 pub(crate) fn halves(wide: u128) -> [u64; 2] {
     let bytes = wide.to_le_bytes();
     let (mut low, mut high) = ([0; 8], [0; 8]);

@@ -1,41 +1,42 @@
-//! A host's disk: named files that keep what was synced, and of the rest what they like.
+//! A simulated disk with named files. Synced data survives a crash, and unsynced data may or may
+//! not.
 //!
-//! - **Append** goes to the page cache: a reader sees it, a crash need not have kept it.
-//! - **Sync** makes durable what was appended before it was asked for; it takes time.
-//! - **Crash of the process**: the page cache stays, but what the process had handed to its writing thread may
-//!   not have been written: any prefix of the unsynced bytes is kept.
-//! - **Crash of the host**: durable bytes are kept; of the others any prefix, and after it possibly a torn tail (bytes
-//!   of the right place with wrong contents).
-//! - **Replace** is atomic: after a crash the file is the old or the new one.
-//! - **Full**: an append is cut short, and the file is *broken*: every sync of it fails until it is replaced or
-//!   the process starts anew. What the cut append left is there for the next life to find.
-//! - **Slow**: a sync takes a hundred times as long. **Unreadable**: reads fail.
+//! - **Append** writes to the page cache. Readers see the data, but a crash may lose it.
+//! - **Sync** takes time and makes durable everything appended before it was requested.
+//! - **Process crash**: the page cache survives, but data handed to the writer thread may not have
+//!   been written. An arbitrary prefix of the unsynced bytes is kept.
+//! - **Host crash**: durable bytes are kept, followed by an arbitrary prefix of the rest and
+//!   possibly a torn tail (bytes with wrong contents).
+//! - **Replace** is atomic: after a crash the file is either the old or the new one.
+//! - **Full disk**: an append is truncated and the file becomes *broken*. Every sync of that file
+//!   fails until it is replaced or the process restarts. The next process finds the partial append.
+//! - **Slow disk**: a sync takes 100 times as long.
+//! - **Unreadable disk**: reads fail.
 //!
-//! Left out: bits that rot in durable data.
+//! Bit rot in durable data is not modeled.
 
 use std::collections::BTreeMap;
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
-/// One file.
 #[derive(Clone, Debug, Default)]
 struct File {
-    /// Everything a reader sees.
+    /// Contents as seen by a reader.
     bytes: Vec<u8>,
-    /// How many of them survive a crash for sure.
+    /// Length of the prefix that is guaranteed to survive a crash.
     durable_len: usize,
-    /// An append was cut short.
+    /// Whether an append was truncated.
     is_broken: bool,
-    /// A replacement that is under way: it may be the file after a crash.
+    /// Contents of a replacement in flight. After a crash they may have become the file.
     replacement: Option<Vec<u8>>,
 }
 
-/// What is wrong with a disk.
+/// The active faults of a disk.
 #[expect(clippy::struct_excessive_bools, reason = "each may be wrong without the others")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskFaults {
-    /// No byte more can be written.
+    /// No more bytes can be written.
     pub is_full: bool,
     /// Syncs take [`SLOW_FACTOR`] times as long.
     pub is_slow: bool,
@@ -43,22 +44,22 @@ pub struct DiskFaults {
     pub is_unreadable: bool,
 }
 
-/// How much longer a sync takes on a slow disk.
+/// Factor by which a slow disk lengthens a sync.
 pub const SLOW_FACTOR: u32 = 100;
 
-/// A read failed: the device answered with an error.
+/// The error returned by a read from an unreadable disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadFailed;
 
-/// A host's files.
+/// The disk of one host.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     files: BTreeMap<&'static str, File>,
-    /// What is wrong with it now.
+    /// Currently active faults.
     pub faults: DiskFaults,
 }
 
-/// A sync under way: what it will have made durable.
+/// A sync in flight: the file and the length that it will make durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncMark {
     file: &'static str,
@@ -66,11 +67,11 @@ pub struct SyncMark {
 }
 
 impl Disk {
-    /// A file's bytes, durable or not; empty if there is no such file.
+    /// Returns a file's contents, including unsynced bytes. A missing file is empty.
     ///
     /// # Errors
     ///
-    /// [`ReadFailed`] while the disk is unreadable.
+    /// Returns [`ReadFailed`] while the disk is unreadable.
     pub fn read(&self, file: &str) -> Result<&[u8], ReadFailed> {
         if self.faults.is_unreadable {
             return Err(ReadFailed);
@@ -78,7 +79,7 @@ impl Disk {
         Ok(self.files.get(file).map_or(&[], |file| &file.bytes))
     }
 
-    /// Appends; on a full disk a prefix, and the file is broken.
+    /// Appends to a file. On a full disk, writes only a prefix and marks the file as broken.
     pub fn append(&mut self, file: &'static str, bytes: &[u8], prng: &mut Prng) {
         let entry = self.files.entry(file).or_default();
         if entry.is_broken {
@@ -93,14 +94,14 @@ impl Disk {
         entry.bytes.extend_from_slice(bytes);
     }
 
-    /// Begins a sync: notes what it covers.
+    /// Starts a sync that covers the file's current contents.
     #[must_use]
     pub fn sync_started(&mut self, file: &'static str) -> SyncMark {
         let len = self.files.entry(file).or_default().bytes.len();
         SyncMark { file, len }
     }
 
-    /// Ends a sync; false if it failed.
+    /// Completes a sync. Returns false if it failed.
     #[must_use]
     pub fn sync_ended(&mut self, mark: SyncMark) -> bool {
         let entry = self.files.entry(mark.file).or_default();
@@ -111,12 +112,13 @@ impl Disk {
         true
     }
 
-    /// Begins a replacement; it takes the place of one that is under way.
+    /// Starts replacing a file, superseding any replacement in flight.
     pub fn replace_started(&mut self, file: &'static str, bytes: Vec<u8>) {
         self.files.entry(file).or_default().replacement = Some(bytes);
     }
 
-    /// Ends a replacement; false if the disk is full. Appends made since it began are lost with the old file.
+    /// Completes a replacement. Returns false if the disk is full. Appends made since the
+    /// replacement started are lost with the old file.
     #[must_use]
     pub fn replace_ended(&mut self, file: &'static str) -> bool {
         let entry = self.files.entry(file).or_default();
@@ -129,7 +131,7 @@ impl Disk {
         true
     }
 
-    /// The process died: any prefix of what was not synced is kept.
+    /// Simulates a process crash, which keeps an arbitrary prefix of the unsynced bytes.
     pub fn process_died(&mut self, prng: &mut Prng) {
         for file in self.files.values_mut() {
             file.settle_replacement(prng);
@@ -139,7 +141,7 @@ impl Disk {
         }
     }
 
-    /// The host died: as [`Self::process_died`], and the tail may be torn.
+    /// Simulates a host crash: like [`Self::process_died`], but the tail may also be torn.
     pub fn host_died(&mut self, prng: &mut Prng) {
         for file in self.files.values_mut() {
             file.settle_replacement(prng);
@@ -151,12 +153,12 @@ impl Disk {
                     file.bytes.push(prng.next_u64().to_le_bytes()[0]);
                 }
             }
-            // What is found after a crash of the host was read from the device: it is durable.
+            // Whatever remains after a host crash is on the device, so it is durable.
             file.durable_len = file.bytes.len();
         }
     }
 
-    /// Time of one sync: `base` when the disk is well.
+    /// Returns the duration of a sync that takes `base` on a healthy disk.
     #[must_use]
     pub fn sync_time(&self, base: Duration) -> Duration {
         if self.faults.is_slow { base * SLOW_FACTOR } else { base }
@@ -174,14 +176,14 @@ impl File {
         }
     }
 
-    /// Keeps what is durable and any prefix of the rest.
+    /// Truncates the file to its durable bytes plus a random prefix of the rest.
     fn cut(&mut self, prng: &mut Prng) {
         let kept = below_or_at(prng, self.bytes.len() - self.durable_len);
         self.bytes.truncate(self.durable_len + kept);
     }
 }
 
-/// A random number from 0 to `max`, both included.
+/// Returns a random number in `0..=max`.
 fn below_or_at(prng: &mut Prng, max: usize) -> usize {
     usize::try_from(prng.below(max as u64 + 1)).unwrap_or(max)
 }

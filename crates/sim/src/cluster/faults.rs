@@ -1,9 +1,11 @@
-//! What can befall this cluster beside the common faults: nodes that are sick before they die, a metadata leader that stands still,
-//! two processes with one name, hosts that are gone for long.
+//! Cluster-specific faults, such as a node that is partitioned before it crashes, a paused metadata
+//! leader, two processes with the same name, and long host outages.
 //!
-//! A fault happens in parts, one after the other. One that strikes a single node is one fault, however many parts it has: a node that
-//! was out of contact with others when it died took nothing with it if it had lost two of them at least, and each of those fewer
-//! (docs/design/replication.md, section 1). Where there are too few nodes for that, it does not happen.
+//! A fault runs as a sequence of phases. A fault that hits a single node counts as one fault
+//! however many phases it has. A node that crashes while partitioned loses no data, provided that
+//! it lost contact with at least two nodes and each of those lost contact with fewer
+//! (docs/design/replication.md, section 1). If the cluster is too small for that, the fault is not
+//! injected.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
@@ -20,66 +22,73 @@ use crate::host::{Kind, PauseKind};
 use crate::machine::HostId;
 use crate::world::World;
 
-/// The longest time that a node stays dead after it was sick.
+/// Maximum downtime of a node that crashes after a partition, in ms.
 const DEAD_MS_MAX: u64 = 1000;
-/// How long a host stays gone after the first part of the fault, at least and at most: members are declared dead after 15 s.
+/// Range of a long outage after the fault's first phase, in ms. Members are declared dead after 15
+/// s.
 const GONE_MS: [u64; 2] = [12_000, 20_000];
-/// Two nodes are apart for so long beyond the first part of the fault: they suspect each other after 600 ms, and the leader judges a tie
-/// after another 500 ms.
+/// Time that two nodes stay partitioned after the fault's first phase, in ms. They suspect each
+/// other after 600 ms, and the leader breaks a tie after another 500 ms.
 const APART_MS: u64 = 2500;
-/// A node dies so long after it was cut off, at least and at most, that it has accused others and is not judged yet: it suspects
-/// them after 600 ms, and the leader holds that for 250 ms.
+/// Range of time from a node's partition to its crash, in ms, chosen so that its failure reports
+/// are sent but not yet decided. The node suspects its peers after 600 ms, and the leader holds the
+/// report for 250 ms.
 const ACCUSING_MS: [u64; 2] = [650, 950];
-/// So many thousandths of all segments are lost, at most, where some are.
+/// Maximum segment loss rate of [`Fault::Loss`], per mille.
 const LOST_PER_MILLE_MAX: u64 = 50;
-/// Each way of a slow link takes so long: a round trip is longer than the 600 ms that make a suspect.
+/// One-way delay of a slow link. The round trip exceeds the suspicion timeout of 600 ms.
 const DISTANCE: Duration = Duration::from_millis(330);
-/// How long many stand still beyond the first part of the fault.
+/// Time that the nodes of [`Fault::ManySilent`] stay paused after the first phase.
 const SILENCE: Duration = Duration::from_millis(16_000);
-/// How long memory is tight where it is not always.
+/// Duration of temporary memory pressure.
 const SQUEEZE: Duration = Duration::from_millis(2500);
-/// What a fault has set off has arrived after this.
+/// Time allowed for messages caused by a fault to arrive.
 const SETTLING: Duration = Duration::from_millis(500);
 
-/// The faults that have a name here.
+/// A cluster-specific fault.
 #[derive(Clone, Copy, Debug)]
 pub enum Fault {
-    /// A node gets nothing from other nodes, then dies.
+    /// A node receives nothing from other nodes, then crashes.
     Deaf,
-    /// A node reaches no other node but the metadata leader, then dies.
+    /// A node loses contact with every node except the metadata leader, then crashes.
     CutOff,
-    /// The metadata leader is out of contact with some, then dies.
+    /// The metadata leader loses contact with some nodes, then crashes.
     SickLeader,
-    /// The metadata leader stands still.
+    /// The metadata leader is paused.
     PausedLeader,
-    /// A process is started with the name of one that runs.
+    /// A second process starts with the name of a running node.
     Namesake,
-    /// Segments are lost and sent again: one connection overtakes another.
+    /// Segments are lost and retransmitted, so that one connection overtakes another.
     Loss,
-    /// A host is gone for so long that others have to do without it; or two are.
+    /// One or two hosts are down for so long that the cluster must continue without them.
     LongGone,
-    /// Two nodes die at once, and what only they had is lost.
+    /// Two nodes crash at once. Data held only by those two is lost.
     TwoAtOnce,
-    /// Of two nodes neither gets an answer of the other, nor through any third, and the metadata leader hears both.
+    /// Two nodes get no replies from each other, directly or through a relay, while the metadata
+    /// leader receives from both.
     Apart,
-    /// The same, and one of them dies between its accusation of the other and the judgement on it.
+    /// Like [`Fault::Apart`], but one node crashes after it reports the other and before the leader
+    /// decides.
     Accuser,
-    /// All nodes have less memory than what is written: they evict, and backups are full.
+    /// All nodes have less memory than the clients write, so primaries evict and backups fill up.
     Squeeze,
-    /// The same, at the moment from which one node is not heard: what it evicts then its successors still have.
+    /// Like [`Fault::Squeeze`], while one node's outgoing links are cut. Its successors still hold
+    /// the entries that it evicts.
     MuteSqueeze,
-    /// Messages about slots are falsified: copies fail a check, and resign.
+    /// Replication messages are corrupted, so that replicas fail a check and resign.
     Garble,
-    /// The link between two nodes is so slow that each suspects the other: their accusations tie.
+    /// The link between two nodes is so slow that each suspects the other, and their failure
+    /// reports tie.
     Distant,
-    /// As many nodes stand still as the voters can do without, for longer than the dead may be silent. They are too many to be declared dead.
+    /// As many nodes as quorum allows are paused for longer than the dead-node timeout. They are
+    /// too many to be declared dead.
     ManySilent,
-    /// A majority of the voters is gone for good; see [`takeover`].
+    /// A majority of the voters is permanently lost; see [`takeover`].
     MajorityGone,
 }
 
 impl Fault {
-    /// Those that are drawn; the others are planned.
+    /// The faults chosen at random. The others occur only as planned faults.
     const ALL: [Self; 10] = [
         Self::Deaf,
         Self::CutOff,
@@ -93,7 +102,7 @@ impl Fault {
         Self::Accuser,
     ];
 
-    /// Its name in coverage.
+    /// Returns the name of the fault's coverage event.
     fn event(self) -> &'static str {
         match self {
             Self::Deaf => "own.deaf-then-dead",
@@ -116,7 +125,7 @@ impl Fault {
     }
 }
 
-/// What is done when a part of a fault is over.
+/// An action performed at the end of a fault's phase.
 #[derive(Clone, Debug)]
 pub(super) enum Deed {
     Kill(HostId),
@@ -124,59 +133,62 @@ pub(super) enum Deed {
     Start(HostId),
     Mend(HostId, HostId),
     Resume(HostId),
-    /// The process that should not have been started ends.
+    /// Stops the process with the duplicate name.
     End(HostId),
-    /// Segments arrive again.
+    /// Ends segment loss.
     Deliver,
-    /// A link is as fast as before.
+    /// Restores the normal latency of a link.
     Quicken(HostId, HostId),
-    /// Messages are true again.
+    /// Stops corrupting messages.
     Ungarble(Rc<Conditions>),
-    /// A link is cut until [`Deed::Reconnect`].
+    /// Cuts a link until [`Deed::Reconnect`].
     Cut(HostId, HostId),
     Reconnect,
     Ambush(Ambush),
-    /// Hosts are about to be lost for good.
+    /// Records the newest map just before hosts are permanently lost.
     Doom,
-    /// An operator has this one take over.
+    /// Forces a takeover on this host, as an operator would.
     Force(HostId),
-    /// A new host takes the place of a lost one.
+    /// Replaces a lost host with a new one.
     Replace(HostId, Design),
-    /// There is memory enough again.
+    /// Ends memory pressure.
     Relieve(Rc<Conditions>),
 }
 
-/// What follows on the first part of a fault: what is done, and how long the part takes that begins with it. The last one is the end.
+/// The phases that follow a fault's first phase, each with its initial actions and its duration.
+/// The last element ends the fault.
 pub(super) type Rest = VecDeque<(Vec<Deed>, Duration)>;
 
-/// The faults under way.
+/// The active cluster-specific faults.
 #[derive(Debug, Default)]
 pub struct Faults {
     active: BTreeMap<u32, Rest>,
-    /// Of the last fault, how long its first part takes, if that is not to be drawn.
+    /// Duration of the latest fault's first phase, or `None` for a random duration.
     first_length: Option<Duration>,
     count: u32,
-    /// What is known of a forced takeover.
+    /// State of a forced takeover.
     pub takeover: Takeover,
 }
 
-/// The nodes that a fault may be about.
+/// The cluster state needed to choose the targets of a fault.
 #[derive(Clone, Debug)]
 pub struct Scene {
-    /// Those whose processes run.
+    /// Hosts whose node is running.
     pub nodes: Vec<HostId>,
-    /// The one that leads the metadata.
+    /// Host of the metadata leader.
     pub leader: Option<HostId>,
-    /// The one that decides alone, as of two nodes. Cut off from the other it goes on alone, and what it holds dies with it.
+    /// Host of the sole voter, as in a two-node cluster. When partitioned it continues alone, so
+    /// its data is lost if it then crashes.
     pub decides_alone: Option<HostId>,
-    /// What nodes are made of.
+    /// Configuration for new nodes.
     pub design: Design,
-    /// Whether the promises for one fault at a time are tried.
+    /// Whether the run tests the guarantees for one fault at a time.
     pub is_one_at_a_time: bool,
 }
 
 impl Scene {
-    /// The nodes that vote and those that do not; `None`: nobody leads, or not all are there.
+    /// Splits the nodes into voters and non-voters. Returns `None` if there is no leader or a node
+    /// is not running.
     pub(super) fn voters_and_others(&self, world: &World) -> Option<(Vec<HostId>, Vec<HostId>)> {
         let log_of = |host: HostId| world.host(host).machine::<Node>()?.core().log();
         let voters = &log_of(self.leader?)?.membership().voters;
@@ -190,13 +202,14 @@ impl Scene {
 }
 
 impl Faults {
-    /// Lets one begin: its number; `None` if the one that was drawn cannot happen now.
+    /// Starts a random fault and returns its number, or `None` if the chosen fault is not possible
+    /// now.
     pub fn begin_any(&mut self, world: &mut World, scene: &Scene, prng: &mut Prng) -> Option<u32> {
         let fault = Fault::ALL[below(prng, Fault::ALL.len())];
         self.begin(world, scene, fault, prng)
     }
 
-    /// Lets this one begin: its number; `None` if it cannot happen now.
+    /// Starts `fault` and returns its number, or `None` if it is not possible now.
     pub fn begin(
         &mut self,
         world: &mut World,
@@ -222,12 +235,14 @@ impl Faults {
         Some(self.count)
     }
 
-    /// How long the first part of the fault that has just begun takes; `None`: that is drawn.
+    /// Returns the duration of the first phase of the fault that just started, or `None` for a
+    /// random duration.
     pub fn first_length(&self, fault: u32) -> Option<Duration> {
         self.first_length.filter(|_| fault == self.count)
     }
 
-    /// Ends the present part of a fault: how long the next one takes; `None`: that was the last.
+    /// Ends the current phase of a fault. Returns the duration of the next phase, or `None` if the
+    /// fault is over.
     pub fn go_on(&mut self, world: &mut World, fault: u32) -> Option<Duration> {
         let rest = self.active.get_mut(&fault)?;
         let (deeds, length) = rest.pop_front()?;
@@ -265,7 +280,7 @@ fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Op
             while lost.len() > 2 && prng.chance(1, 2) {
                 lost.swap_remove(below(prng, lost.len()));
             }
-            // It does not hear them, they do not hear it, or both.
+            // Cut the leader's incoming links, its outgoing links, or both.
             let ways = [0..1, 1..2, 0..2][below(prng, 3)].clone();
             let cuts =
                 lost.into_iter().flat_map(|other| both(other, leader)[ways.clone()].to_vec());
@@ -301,7 +316,7 @@ fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Op
             [victim, other].into_iter().for_each(|host| world.kill(host));
             at_end(vec![Deed::Start(victim), Deed::Start(other)])
         }
-        // Of the latter two nodes are struck: one is out of contact while another dies.
+        // `Accuser` counts as two faults: one node is partitioned while another crashes.
         Fault::Apart | Fault::Accuser => {
             let cuts = parting(victim, (*leader)?, without(victim).collect(), prng)?;
             if let Fault::Accuser = fault {
@@ -315,13 +330,13 @@ fn strike(world: &mut World, scene: &Scene, fault: Fault, prng: &mut Prng) -> Op
     }
 }
 
-/// Any key may be evicted from now on.
+/// Makes the checker accept the eviction of any key from now on.
 pub fn allow_eviction(world: &mut World) {
     let now = world.now();
     (0..KEYS_MAX).for_each(|key| world.history_mut().may_evict(Key(key), now));
 }
 
-/// Makes memory tight.
+/// Puts all nodes under memory pressure.
 pub fn tighten(world: &mut World, conditions: &Conditions) {
     allow_eviction(world);
     conditions.is_tight.set(true);
@@ -387,9 +402,12 @@ fn squeeze(world: &mut World, conditions: &Rc<Conditions>) -> Rest {
     ])
 }
 
-/// The cuts by which a node reaches the metadata leader alone, and the leader does not reach another node: those two have no way
-/// around the link between them, and each accuses the other of what is as much its own fault. With three nodes the other would be
-/// deaf.
+/// Returns link cuts after which `victim` reaches only the metadata leader, and the leader cannot
+/// reach one other node.
+///
+/// The victim and that node then have no relay between them, and each reports the other with equal
+/// justification. This needs at least four nodes: with three, the other node would receive nothing
+/// at all.
 fn parting(
     victim: HostId,
     leader: HostId,
@@ -406,7 +424,8 @@ fn parting(
     Some(cuts)
 }
 
-/// Cuts a node off on these ways, if it loses two others at least. It dies after that.
+/// Applies `cuts` and schedules the victim's crash. Returns `None` unless the cuts separate it from
+/// at least two nodes.
 fn sicken(
     world: &mut World,
     victim: HostId,
@@ -418,7 +437,8 @@ fn sicken(
     Some(rest)
 }
 
-/// The death of a node that loses two others at least by these cuts, and what follows.
+/// Returns the phases that crash and restart the victim, or `None` unless `cuts` separate it from
+/// at least two nodes.
 fn death_after(victim: HostId, cuts: &[(HostId, HostId)], prng: &mut Prng) -> Option<Rest> {
     let lost = |&(from, to): &(HostId, HostId)| if from == victim { to } else { from };
     let first = lost(cuts.first()?);
@@ -440,7 +460,7 @@ fn act(world: &mut World, deed: Deed, takeover: &mut Takeover) {
         Deed::Mend(from, to) => world.mend(from, to),
         Deed::Resume(host) => world.resume(host),
         Deed::End(host) if world.host(host).has_process() => world.kill(host),
-        // It is about to be started again, which only the end of its host prevents.
+        // The process is about to be restarted, which only taking its host down prevents.
         Deed::End(host) => world.vanish(host),
         Deed::Cut(from, to) => takeover.cut(world, (from, to)),
         Deed::Reconnect => takeover.mend(world),
@@ -457,7 +477,7 @@ fn act(world: &mut World, deed: Deed, takeover: &mut Takeover) {
     }
 }
 
-/// The place of one of so many; 0 of none.
+/// Returns a random index below `len`, or 0 if `len` is 0.
 pub(super) fn below(prng: &mut Prng, len: usize) -> usize {
     usize::try_from(prng.below(len.max(1) as u64)).unwrap_or(0)
 }

@@ -1,6 +1,8 @@
-//! What must hold among the nodes while a run goes on: S2, S3, S5 and S7 of docs/design/replication.md, section 16.
+//! Cross-node invariants checked during a run: S2, S3, S5 and S7 in docs/design/replication.md,
+//! section 16.
 //!
-//! The slots with keys are looked at in turn. Each check also has a symptom that clients may see; here it is found though none of them asked.
+//! The slots that hold keys are sampled round-robin. Clients could observe a symptom of each
+//! violation, but these checks find it even if no client sends the right request.
 
 use std::sync::Arc;
 
@@ -20,22 +22,23 @@ use crate::time::Moment;
 use crate::workload::GROUP_LEN;
 use crate::world::World;
 
-/// After the last fault every slot is served, and has its copies, within this.
+/// Maximum time after the last fault until every slot is served and fully replicated.
 const RECOVERY_MAX: Duration = Duration::from_secs(5);
-/// A slot is looked at in one sample of so many. A fault strikes many slots alike, so each sample has some of them.
+/// Each slot is checked in one sample out of this many. A fault affects many slots alike, so every
+/// sample includes some of them.
 const TURNS: u32 = 4;
 
-/// What earlier samples have shown.
+/// State accumulated from earlier samples.
 #[derive(Debug, Default)]
 pub struct Invariants {
-    /// The newest map that any node has had.
+    /// The newest map that any node has held.
     map: Option<Arc<Map>>,
     slots: [Served; GROUPS as usize],
     turn: u32,
     recovery: Recovery,
 }
 
-/// The most that primaries of a slot have done.
+/// The highest epoch and commit position reached by any primary of a slot.
 #[derive(Clone, Copy, Debug, Default)]
 struct Served {
     epoch: Epoch,
@@ -44,15 +47,15 @@ struct Served {
 
 #[derive(Clone, Copy, Debug, Default)]
 enum Recovery {
-    /// There is a fault.
+    /// A fault is active.
     #[default]
     Struck,
-    /// There has been none since then, and it may take so long.
+    /// No fault has been active since this time, and recovery may take this long.
     Due(Moment, Duration),
     Done,
 }
 
-/// A process that is a member, and what its clock says.
+/// A running member and its local time.
 struct Live<'a> {
     me: Member,
     node: &'a Node,
@@ -60,18 +63,19 @@ struct Live<'a> {
 }
 
 impl Invariants {
-    /// Takes a map that a node has.
+    /// Remembers `map` if it is the newest so far.
     pub fn note(&mut self, map: &Arc<Map>) {
         if self.map.as_ref().is_none_or(|known| known.idx < map.idx) {
             self.map = Some(Arc::clone(map));
         }
     }
 
-    /// Looks at all nodes; `is_calm`: no fault is under way.
+    /// Checks the invariants across all nodes. `is_calm` means that no fault is active.
     ///
     /// # Errors
     ///
-    /// `two-primaries` (S2), `commit-missing` (S3), `logs-differ` (S5) or `slow-recovery` (S7).
+    /// Returns `two-primaries` (S2), `commit-missing` (S3), `logs-differ` (S5) or `slow-recovery`
+    /// (S7).
     pub fn sample(&mut self, world: &World, is_calm: bool) -> Result<(), Anomaly> {
         let hosts = world.hosts().iter().filter(|host| host.kind() != Kind::Client);
         let live: Vec<Live<'_>> = hosts
@@ -104,7 +108,7 @@ impl Invariants {
 }
 
 impl Served {
-    /// S2: once an epoch was served, no primary of an older one may answer a read.
+    /// Checks S2: once an epoch has been served, no primary of an older epoch may serve a read.
     fn check_primaries(
         &mut self,
         live: &[Live<'_>],
@@ -128,7 +132,8 @@ impl Served {
         oldest.filter(|it| it.0 < self.epoch).map_or(Ok(()), |it| Err(("two-primaries", it.1)))
     }
 
-    /// S3: every in-sync copy has what was committed. S5: of two of them the shorter log is a prefix of the other, as far as that is kept.
+    /// Checks S3 and S5: every in-sync replica has all committed operations, and of two such
+    /// replicas the shorter log is a prefix of the longer, as far as the logs are retained.
     fn check_logs(
         &self,
         live: &[Live<'_>],
@@ -138,7 +143,8 @@ impl Served {
         let in_sync = || {
             live.iter().filter(|one| config.isr.contains(&one.me)).filter_map(|one| {
                 let replicas = one.node.shards().replicas(slot)?;
-                // Who does not know of a reset yet may have the generation before.
+                // A member that has not yet seen a slot reset may still hold the previous
+                // generation.
                 let is_told = replicas.view().map.slot(slot).generation == config.generation;
                 let is_void =
                     replicas.role(slot) == Role::Idle && one.node.shards().has_voided(slot);
@@ -161,7 +167,7 @@ impl Served {
 }
 
 impl Recovery {
-    /// S7, while there is no fault.
+    /// Checks S7 (recovery time) while no fault is active, and returns the next state.
     fn next(self, now: Moment, live: &[Live<'_>], map: &Map) -> Result<Self, Anomaly> {
         let (since, mut limit) = match self {
             Self::Struck => (now, RECOVERY_MAX),
@@ -185,7 +191,7 @@ impl Recovery {
         let unserved = || groups().find(|it| !is_served(it.1)).map(|it| map.slot(it.1));
         let Some(config) = degraded.or_else(unserved) else { return Ok(Self::Done) };
         if now.since(since) > limit && configs().any(|config| running(config) == 0) {
-            // No in-sync member has come back: they have to be declared dead first.
+            // No in-sync member came back, so recovery must wait until they are declared dead.
             limit = META_DEAD + RECOVERY_MAX;
         }
         if now.since(since) > limit {

@@ -1,4 +1,5 @@
-//! Which slots with keys a node serves, and how their logs grow: what [`crate::check::relaxed`] has to know.
+//! Records which slots with keys a node serves and how their logs grow, as input for
+//! [`crate::check::relaxed`].
 
 use ringhold_cluster::replication::{Phase, Replicas, Role};
 
@@ -6,7 +7,7 @@ use crate::check::relaxed::Serving;
 use crate::cluster::{GROUPS, groups};
 use crate::machine::{Output, Outputs};
 
-/// Of one node.
+/// The serving state of one node, with the changes not yet reported.
 #[derive(Debug, Default)]
 pub struct Journal {
     last: [Option<Serving>; GROUPS as usize],
@@ -14,7 +15,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Notes what a step of a shard has changed.
+    /// Records the changes made by one step of a shard.
     pub fn note(&mut self, replicas: &Replicas) {
         for (group, slot) in groups().filter(|&(_, slot)| replicas.has(slot)) {
             let config = replicas.view().map.slot(slot);
@@ -32,7 +33,7 @@ impl Journal {
         }
     }
 
-    /// Hands that to the history.
+    /// Reports the recorded changes to the history.
     pub fn tell(&mut self, out: &mut Outputs) {
         self.untold.drain(..).for_each(|output| out.push(output));
     }

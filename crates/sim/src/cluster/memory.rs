@@ -1,4 +1,4 @@
-//! The memory of one simulated node.
+//! The memory configuration of one simulated node.
 
 use std::sync::Arc;
 
@@ -7,28 +7,29 @@ use ringhold_store::hash::HashSeed;
 
 use crate::cluster::conditions::Conditions;
 
-/// What all shards of a node have in common.
+/// Memory state shared by all shards of a node.
 #[derive(Clone, Debug)]
 pub struct Memory {
-    /// How it is divided.
+    /// Layout of the memory.
     pub geometry: Geometry,
-    /// What is used of it.
+    /// Memory limit and current usage.
     pub budget: Arc<Budget>,
-    /// Where keys belong.
+    /// Seed of the key hash.
     pub seed: HashSeed,
 }
 
-/// Bytes of a node: the least that an engine works with, so that runs are quick to begin.
+/// Memory limit of a node in bytes. It is the smallest that the engine supports, so runs start
+/// quickly.
 const LIMIT: u64 = 8 << 20;
-/// And of one whose memory is tight.
+/// Memory limit under memory pressure, in bytes.
 const LIMIT_TIGHT: u64 = 1400 << 10;
 
 impl Memory {
-    /// An empty one, in a cluster whose secret is `seed`.
+    /// Creates empty memory that hashes keys with the cluster's `seed`.
     ///
     /// # Panics
     ///
-    /// Never: the limit is one that engines take.
+    /// Never, because the engine accepts the fixed limit.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let config = EngineConfig { limit: LIMIT, cores: 1, value_len_max: None };
@@ -37,7 +38,8 @@ impl Memory {
         Self { geometry, budget, seed: HashSeed::new(seed) }
     }
 
-    /// Sets its limit as the conditions say: a tight one cannot hold what clients write.
+    /// Sets the memory limit according to `conditions`. The tight limit cannot hold everything that
+    /// clients write.
     pub(super) fn follow(&self, conditions: &Conditions) {
         let limit = if conditions.is_tight.get() { LIMIT_TIGHT } else { LIMIT };
         self.budget.set_limit(limit).expect("the shards can work with it");

@@ -1,7 +1,8 @@
-//! An operator of the cluster: has nodes leave and come back, and changes the number of copies, while all else goes on.
+//! A simulated operator that drains and reactivates nodes and changes the replica count while the
+//! run continues.
 //!
-//! It tells a node what it wants, as `ringhold node drain` and `ringhold cluster set` do; what it says may be lost. One node leaves
-//! at a time.
+//! It sends commands to a node, as `ringhold node drain` and `ringhold cluster set` do. A command
+//! may be lost. Only one node leaves at a time.
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
@@ -10,25 +11,25 @@ use crate::cluster::node::PORT_OPERATOR;
 use crate::machine::{Address, ConnId, HostId, Input, Machine, Output, Outputs};
 use crate::time::nanos;
 
-/// The longest time between two of its acts.
+/// Maximum time between two commands.
 const GAP_MAX: Duration = Duration::from_secs(10);
-/// How long it waits for a connection before it takes another one.
+/// Time to wait for a connection before opening another one.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// What an operator may want; the first byte of what it says, and the second whom or how many it is about.
+/// An operator command, encoded as one byte for the kind and one for the argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// The data of this host's node is to go elsewhere.
+    /// Moves all data off this host's node.
     Drain(u8),
-    /// This host's node is to take data again.
+    /// Lets this host's node hold data again.
     Activate(u8),
-    /// This host's process is to leave, and to end.
+    /// Makes this host's process leave the cluster and exit.
     Leave(u8),
-    /// So many copies are to be kept.
+    /// Sets the number of replicas.
     Replicas(u8),
-    /// Reads are confirmed by messages, or (0) told under leases.
+    /// Confirms reads with messages, or serves them under leases if the argument is 0.
     Confirm(u8),
-    /// A namespace that nobody uses is to be there, or (0) to go.
+    /// Creates an unused namespace, or drops it if the argument is 0.
     Spare(u8),
 }
 
@@ -44,7 +45,7 @@ impl Order {
         }
     }
 
-    /// What was said.
+    /// Decodes a command.
     #[must_use]
     pub fn of(bytes: &[u8]) -> Option<Self> {
         match *bytes {
@@ -59,15 +60,15 @@ impl Order {
     }
 }
 
-/// The machine.
+/// The state machine of the simulated operator.
 #[derive(Debug)]
 pub struct Operator {
     prng: Prng,
     nodes: u8,
     has_modes: bool,
-    /// Whether there is a namespace that nobody uses.
+    /// Whether the unused namespace exists.
     has_spare: bool,
-    /// Who was told to leave, and not to come back yet.
+    /// The host that was drained and has not been reactivated yet.
     away: Option<u8>,
     order: Option<Order>,
     conn: u32,
@@ -75,7 +76,8 @@ pub struct Operator {
 }
 
 impl Operator {
-    /// Of a cluster of so many nodes; `has_modes`: it also changes namespaces, and how reads are confirmed.
+    /// Creates an operator for a cluster of `nodes` nodes. With `has_modes` it also changes
+    /// namespaces and the read confirmation mode.
     #[must_use]
     pub fn new(seed: u64, nodes: u8, has_modes: bool) -> Self {
         let prng = Prng::new(seed);
@@ -132,12 +134,12 @@ impl Machine for Operator {
                 if self.order.is_none() {
                     self.order = Some(self.decide());
                 }
-                // What does not get through is said to another node.
+                // If the connection does not open in time, retry on a random node.
                 self.next_at = now.after(PATIENCE);
                 self.conn += 1;
                 let any = self.below(self.nodes);
                 let host = match self.order {
-                    // A signal is sent to the process itself.
+                    // `Leave` models a signal, so it goes to the process itself.
                     Some(Order::Leave(host)) => host,
                     _ => any,
                 };

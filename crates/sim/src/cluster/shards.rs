@@ -1,6 +1,6 @@
-//! The shards of a simulated node, behind no locks: one thread steps them all.
+//! The shards of a simulated node. One thread steps them all, so they need no locks.
 //!
-//! What they want told waits in the [`Post`], as at the real edge, until the node has it carried on.
+//! As in production, their output waits in the [`Post`] until the node delivers it.
 
 use std::cell::{Cell, Ref, RefCell, RefMut};
 use std::rc::Rc;
@@ -29,28 +29,30 @@ use crate::cluster::memory::Memory;
 use crate::cluster::worker::Worker;
 use crate::machine::Outputs;
 
-/// The network has no bandwidth, so nothing waits for it: one long answer in so many finds its connection full all the same.
+/// One long reply in this many finds its connection congested. The simulated network has no
+/// bandwidth limit, so backpressure would not occur otherwise.
 const CONGESTED_EVERY: u64 = 8;
 
-/// What is to be told to other members, and to the clients that wait here.
+/// Pending output for other members and for clients that wait on this node.
 #[derive(Debug, Default)]
 pub struct Post {
-    /// About slots, for other members.
+    /// Replication messages for other members.
     pub messages: Frames,
-    /// Frames about clients' requests, for other members.
+    /// Outgoing frames of forwarded requests and their replies.
     pub requests: Vec<(Member, Vec<u8>)>,
-    /// Frames about clients' requests that have come, this member's own for itself among them.
+    /// Incoming frames of forwarded requests and their replies, including those that this member
+    /// sent to itself.
     pub came: Vec<(Member, Vec<u8>)>,
-    /// Replies that waited for a commit.
+    /// Replies that were waiting for a commit and can now be sent.
     pub released: Vec<(Ticket, Release)>,
-    /// Whether requests that wait may be tried again.
+    /// Whether waiting requests can be retried.
     pub is_ready: bool,
-    /// Copies that failed a check, and which.
+    /// Slots whose replica was invalidated, each with the name of the failed check.
     pub voided: Vec<(Slot, &'static str)>,
 }
 
 impl Post {
-    /// Whether there is nothing in it for the worker, nor for other members.
+    /// Returns whether nothing is pending for the worker or for other members.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty()
@@ -61,30 +63,30 @@ impl Post {
     }
 }
 
-/// The shards.
+/// All shards of one simulated node.
 #[derive(Debug)]
 pub struct Shards {
     cells: Vec<RefCell<ShardState>>,
     routes: RefCell<Option<Arc<View>>>,
-    /// What they want told.
+    /// Pending output of the shards.
     pub post: RefCell<Post>,
     content_types: Arc<ContentTypes>,
     hash_seed: HashSeed,
     conditions: Rc<Conditions>,
-    /// Kept where keys are in a relaxed namespace.
+    /// Serving history, present only if the keys are in a relaxed namespace.
     pub journal: Option<RefCell<Journal>>,
-    /// Events to be counted.
+    /// Coverage events that have not been reported yet.
     pub covered: Vec<&'static str>,
-    /// Entries that had to make room, as last counted.
+    /// Total number of evicted entries at the last check.
     evicted: u64,
-    /// The last view of a node that founded a cluster and is alone in it still.
+    /// The latest view, while this node has bootstrapped a cluster and is still its only member.
     alone: Option<Arc<View>>,
-    /// How often room for a long answer was asked for.
+    /// Number of backpressure checks made for long replies.
     room_asked: Cell<u64>,
 }
 
 impl Shards {
-    /// Empty ones, of a node that founds a cluster or comes into one.
+    /// Creates empty shards for a node that bootstraps or joins a cluster.
     #[must_use]
     pub fn new(
         memory: &Memory,
@@ -118,7 +120,7 @@ impl Shards {
         shards
     }
 
-    /// Turns every shard into one with copies, and has requests routed by `view`.
+    /// Enables replication on every shard and routes requests by `view`.
     fn copy(&self, view: &Arc<View>, replicas: impl Fn(usize) -> Replicas) {
         for (idx, cell) in self.cells.iter().enumerate() {
             cell.borrow_mut().copy(replicas(idx), Arc::clone(&self.content_types));
@@ -126,7 +128,7 @@ impl Shards {
         *self.routes.borrow_mut() = Some(Arc::clone(view));
     }
 
-    /// Sends the answer of a request to the member that asked, which may be this one.
+    /// Sends the reply to a forwarded request to the requesting member, which may be this one.
     pub fn answer(&self, to: Member, frame: Vec<u8>) {
         if self.routes.borrow().as_ref().is_some_and(|view| view.me == to) {
             self.request_here(to, frame);
@@ -135,30 +137,31 @@ impl Shards {
         }
     }
 
-    /// The replication of a slot's shard; `None`: the node has been alone until now.
+    /// Returns the replication state of a slot's shard, or `None` if this node has always been the
+    /// only member.
     #[must_use]
     pub fn replicas(&self, slot: Slot) -> Option<Ref<'_, Replicas>> {
         Ref::filter_map(self.read(self.shard_of(slot)), ShardState::replicas).ok()
     }
 
-    /// Whether its copy of a slot has ever failed a check.
+    /// Returns whether this node's replica of a slot was ever invalidated.
     #[must_use]
     pub fn has_voided(&self, slot: Slot) -> bool {
         self.post.borrow().voided.iter().any(|it| it.0 == slot)
     }
 
-    /// What this member is to a slot.
+    /// Returns this member's role for a slot.
     #[must_use]
     pub fn role(&self, slot: Slot) -> Role {
         let cell = self.read(self.shard_of(slot));
         cell.replicas().map_or(Role::Primary(Phase::Serving), |replicas| replicas.role(slot))
     }
 
-    /// Checks what must always hold.
+    /// Checks the invariants of every shard.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// Panics if an invariant is violated.
     pub fn check_invariants(&self) {
         for cell in &self.cells {
             let cell = cell.borrow();
@@ -167,7 +170,7 @@ impl Shards {
         }
     }
 
-    /// Reclaims what expired.
+    /// Reclaims expired entries and records coverage for expiry and eviction.
     pub fn reclaim(&mut self, now: Now, items_max: u64) {
         let mut is_any = false;
         for cell in &self.cells {
@@ -210,14 +213,14 @@ impl membership::Shards for Shards {
     }
 }
 
-/// The shards of a node whose worker serves clients while they learn of a new view, one after the other.
+/// Wraps a node's shards so that the worker serves clients while the shards adopt a new view one at
+/// a time.
 #[derive(Debug)]
 pub struct Staggered<'a> {
-    /// The shards.
     pub shards: &'a mut Shards,
-    /// Who serves.
+    /// The worker to run after each shard is updated.
     pub worker: &'a mut Worker,
-    /// What it wants done.
+    /// Collects the worker's outputs.
     pub out: &'a mut Outputs,
 }
 
@@ -248,7 +251,7 @@ impl membership::Shards for Staggered<'_> {
 }
 
 impl Shards {
-    /// Hands a view to every shard, and lets `between` happen after each.
+    /// Gives `view` to every shard and calls `between` after each one.
     fn publish_each(&mut self, now: Now, view: &Arc<View>, mut between: impl FnMut(&Self)) {
         self.covered.push("cluster.publish");
         if let Some(last) = self.alone.take() {

@@ -1,8 +1,12 @@
-//! A majority of the voters is gone for good, an operator has a survivor take over, and new hosts replace the lost ones.
+//! The forced-takeover scenario: a majority of the voters is permanently lost, an operator makes a
+//! survivor take over, and new hosts replace the lost ones.
 //!
-//! A slot that has an in-sync copy on a survivor loses nothing; any other is reset. In most seeds the majority is cut off first, and goes
-//! on deciding for a moment. What it changed then no survivor knows: that is the risk which the operator confirms, so the keys of those slots are
-//! not checked. The slots must be served again all the same.
+//! A slot with an in-sync replica on a survivor loses nothing. Any other slot is reset.
+//!
+//! In most seeds the majority is partitioned first and keeps committing map changes for a short
+//! time. No survivor learns of those changes. The operator accepts this risk when confirming the
+//! takeover, so the keys of the affected slots are not checked. Those slots must still be served
+//! again.
 
 use std::sync::Arc;
 
@@ -20,29 +24,33 @@ use crate::history::Key;
 use crate::machine::HostId;
 use crate::world::World;
 
-/// The majority dies at most so long after it was cut off, or one of it was restarted.
+/// Maximum time from the partition, or from the restart of one voter, until the majority fails, in
+/// ms.
 const PRELUDE_MS_MAX: u64 = 3000;
-/// How late an [`Ambush`] makes what the leader says.
+/// Delay that an [`Ambush`] adds to the leader's messages to the survivors.
 const MAP_DELAY: Duration = Duration::from_millis(40);
-/// The operator acts after so long, at least and at most: before or after the metadata leases have run out.
+/// Range of time until the operator acts, in ms. The takeover may come before or after the metadata
+/// leases expire.
 const NOTICED_MS: [u64; 2] = [1500, 12_000];
-/// From then until the lost members are removed: that waits for their leases.
+/// Time allowed after the takeover to remove the lost members, which must wait for their leases to
+/// expire.
 const REMOVAL: Duration = Duration::from_secs(12);
-/// A new host is named like the one it replaces, plus this.
+/// Offset added to a lost host's number to name its replacement.
 const RENAMED_BY: u32 = 100;
 
-/// What a forced takeover may cost.
+/// The state of the takeover scenario, including the slots that may be lost.
 #[derive(Debug, Default)]
 pub struct Takeover {
-    /// The newest map of the old log.
+    /// The newest map committed before the majority was lost.
     last: Option<Arc<Map>>,
     ambush: Option<Ambush>,
     cuts: Vec<(HostId, HostId)>,
-    /// The slots that may be reset.
+    /// Slots that are allowed to be reset.
     pub doomed: SlotSet,
 }
 
-/// A cut at the worst moment: a survivor has handed a slot over and follows the next epoch, which its map does not show yet.
+/// A partition timed for the worst case: a survivor has handed a slot over and follows the next
+/// epoch, which its map does not show yet.
 #[derive(Clone, Debug)]
 pub(super) struct Ambush {
     leader: HostId,
@@ -63,7 +71,8 @@ impl Ambush {
     }
 }
 
-/// Chooses who is lost and who takes over; `None`: not all nodes are there yet.
+/// Chooses the hosts to lose and the survivor that takes over. Returns `None` if the cluster is not
+/// ready for this fault.
 pub(super) fn strike(world: &World, scene: &Scene, prng: &mut Prng) -> Option<Rest> {
     let (mut lost, mut left) = scene.voters_and_others(world)?;
     let majority = lost.len() / 2 + 1;
@@ -105,7 +114,7 @@ pub(super) fn strike(world: &World, scene: &Scene, prng: &mut Prng) -> Option<Re
 }
 
 impl Takeover {
-    /// Cuts a link until [`Takeover::mend`].
+    /// Cuts a link until [`Takeover::mend`] is called.
     pub(super) fn cut(&mut self, world: &mut World, (from, to): (HostId, HostId)) {
         world.cut(from, to);
         self.cuts.push((from, to));
@@ -115,13 +124,13 @@ impl Takeover {
         self.cuts.drain(..).for_each(|(from, to)| world.mend(from, to));
     }
 
-    /// Has new maps reach the survivors late, and waits for the moment of the cut.
+    /// Delays new maps on their way to the survivors and arms the timed partition.
     pub(super) fn lay(&mut self, world: &mut World, ambush: Ambush) {
         ambush.delay_maps(world, MAP_DELAY);
         self.ambush = Some(ambush);
     }
 
-    /// Cuts the survivors off if that moment has come.
+    /// Partitions the survivors if the condition of the timed partition is met.
     pub(super) fn sample(&mut self, world: &mut World) {
         let Some(ambush) = self.ambush.take_if(|ambush| ambush.is_due(world)) else { return };
         world.cover("takeover.epoch-ahead");
@@ -129,13 +138,13 @@ impl Takeover {
         ambush.cuts.into_iter().for_each(|link| self.cut(world, link));
     }
 
-    /// Notes what is known while the hosts that are about to be lost still run.
+    /// Records the newest map while the hosts that will be lost are still running.
     pub(super) fn doom(&mut self, world: &mut World) {
         self.ambush.take().inspect(|ambush| ambush.delay_maps(world, Duration::ZERO));
         self.last = newest_map(world).cloned();
     }
 
-    /// Has `heir` take over, and notes what that may lose.
+    /// Makes `heir` take over, and records the slots and keys that may be lost as a result.
     pub(super) fn force(&mut self, world: &mut World, heir: HostId) {
         let last = self.last.take().expect("hosts were lost before");
         let known = Arc::clone(newest_map(world).expect("somebody has survived"));

@@ -1,4 +1,4 @@
-//! What a change of the map was, for people who read a trace.
+//! Formats map changes for the trace.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -10,10 +10,11 @@ use ringhold_types::slot::Slot;
 use crate::cluster::{GROUPS, slot_of};
 use crate::workload::GROUP_LEN;
 
-/// The most changes of equal slots that are shown.
+/// Maximum number of distinct slot changes printed.
 const SHOWN_MAX: usize = 12;
 
-/// How `new` differs from `old`: who came and went, and for slots that changed alike the first one and their number.
+/// Describes how `new` differs from `old`: the members added and removed, and for each distinct
+/// slot change the first slot and the number of slots.
 #[must_use]
 pub fn changes(old: &Map, new: &Map) -> String {
     let mut text = format!("map {} after {}", new.idx.0, old.idx.0);

@@ -1,4 +1,5 @@
-//! The worker of a simulated node: what the real one does around [`RequestBatch`], with connections that are never blocked.
+//! The worker of a simulated node. It drives [`RequestBatch`] as the production worker does, but
+//! its connections never block.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Read;
@@ -27,28 +28,27 @@ use crate::cluster::memory::Memory;
 use crate::cluster::shards::Shards;
 use crate::machine::{ConnId, Output, Outputs};
 
-/// What a client's connection speaks.
+/// The protocol of a client connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Speaks {
-    /// HTTP.
     Http,
-    /// RESP.
+    /// Plain RESP, where the node forwards requests for keys that it does not own.
     Resp,
-    /// RESP on the cluster view: who asks the wrong node is told the right one.
+    /// RESP on the cluster view, where the node redirects the client to the key's owner.
     View,
 }
 
-/// The connection of a client.
+/// A client connection.
 #[derive(Debug)]
 struct Connection {
     conn: ConnId,
     session: Session,
-    /// Bytes that have come and were not read.
+    /// Bytes received but not yet read.
     inbox: VecDeque<u8>,
     is_queued: bool,
 }
 
-/// The connections of clients; numbers are used again, as by the real worker.
+/// The client connections. Indexes are reused, as in the production worker.
 #[derive(Debug, Default)]
 struct Connections {
     slab: Vec<Option<Connection>>,
@@ -61,7 +61,7 @@ impl Connections {
     }
 }
 
-/// All sessions of the worker.
+/// All sessions of the worker: client connections and forwarded requests.
 struct Everybody<'a> {
     connections: &'a mut Connections,
     guests: &'a mut PeerSessions,
@@ -83,7 +83,7 @@ impl Sessions for Everybody<'_> {
     }
 }
 
-/// The only worker of a node.
+/// The single worker of a simulated node.
 #[derive(Debug)]
 pub struct Worker {
     node: NodeState,
@@ -91,13 +91,13 @@ pub struct Worker {
     connections: Connections,
     guests: PeerSessions,
     ready: VecDeque<usize>,
-    /// Those that are to be looked at when something about the slots changes, or after a while.
+    /// Sessions to poll again when slot state changes or their timer is due.
     waiting: BTreeSet<usize>,
     clients_seen: u64,
 }
 
 impl Worker {
-    /// The worker of a node that starts now.
+    /// Creates the worker of a starting node.
     #[must_use]
     pub fn new(memory: &Memory, content_types: Arc<ContentTypes>) -> Self {
         let node = NodeState {
@@ -119,7 +119,7 @@ impl Worker {
             clients: Clients::default(),
             held: BufferBudget::default(),
             stats: Stats::new(1),
-            // Requests are counted, and take no time.
+            // Load accounting counts requests but assigns them no CPU time.
             load: Load::new(Instant(0), || 0),
             operations: Default::default(),
             process: Process { capacity: 1000.into(), ..Process::default() },
@@ -136,7 +136,7 @@ impl Worker {
         }
     }
 
-    /// A client has come.
+    /// Registers a new client connection.
     pub fn accept(&mut self, now: Now, conn: ConnId, speaks: Speaks) {
         self.clients_seen += 1;
         let (id, address) = (self.clients_seen, || Box::from("client:1"));
@@ -158,7 +158,7 @@ impl Worker {
         self.connections.numbers.insert(conn, idx);
     }
 
-    /// Takes bytes of a client; false: the connection is none's.
+    /// Buffers bytes from a client. Returns false if `conn` is not a client connection.
     pub fn received(&mut self, conn: ConnId, bytes: &[u8]) -> bool {
         let Some(&idx) = self.connections.numbers.get(&conn) else { return false };
         if let Some(connection) = self.connections.get(idx) {
@@ -168,7 +168,7 @@ impl Worker {
         true
     }
 
-    /// A client's connection has ended; false: it was none's.
+    /// Ends the session of a closed connection. Returns false if `conn` is not a client connection.
     pub fn closed(&mut self, conn: ConnId, shards: &Shards) -> bool {
         let Some(idx) = self.connections.numbers.remove(&conn) else { return false };
         if let Some(mut connection) = self.connections.slab[idx].take() {
@@ -177,13 +177,13 @@ impl Worker {
         true
     }
 
-    /// What the node's slots cost.
+    /// Returns the load report for this node's slots.
     #[must_use]
     pub fn load(&self, now: Now, shards: &Shards) -> Box<LoadReport> {
         Box::new(load_report(&Access::each(shards), (&self.node, now), || {}))
     }
 
-    /// Whether anybody waits to be served.
+    /// Returns whether any session is ready to be served.
     #[must_use]
     pub fn is_asked(&self) -> bool {
         !self.ready.is_empty()
@@ -205,7 +205,8 @@ impl Worker {
         Everybody { connections, guests }.into_session(idx)
     }
 
-    /// Tells the session that waits with `ticket` of something, and has it looked at if there is something to do.
+    /// Calls `tell` on the session that waits on `ticket`, and queues the session if the call
+    /// returns true.
     fn with_session(&mut self, ticket: Ticket, tell: impl FnOnce(&mut Session, u32) -> bool) {
         let (idx, number) = place_of(ticket);
         if self.session(idx).is_some_and(|session| tell(session, number)) {
@@ -213,14 +214,14 @@ impl Worker {
         }
     }
 
-    /// These frames about clients' requests were never sent.
+    /// Notifies the waiting sessions that these forwarded frames were never sent.
     pub fn unsent(&mut self, frames: &[Vec<u8>]) {
         for ticket in frames.iter().filter_map(|frame| ticket_of(frame)) {
             self.with_session(ticket, |session, number| session.unsent(number));
         }
     }
 
-    /// What was sent to a member may be lost.
+    /// Notifies all client sessions that requests sent to member `to` may have been lost.
     pub fn lost(&mut self, to: Member) {
         for idx in 0..self.connections.slab.len() {
             if self.session(idx).is_some_and(|session| session.lost(to)) {
@@ -229,7 +230,7 @@ impl Worker {
         }
     }
 
-    /// Looks again at those whose time has come.
+    /// Queues the waiting sessions whose timer is due.
     pub fn tick(&mut self, now: Now) {
         for idx in std::mem::take(&mut self.waiting) {
             let Some(session) = self.session(idx) else { continue };
@@ -241,7 +242,7 @@ impl Worker {
         }
     }
 
-    /// Takes what the shards want told here, and serves everybody who is ready, until nobody is.
+    /// Processes the shards' output for this node and serves sessions until none is ready.
     pub fn serve(&mut self, now: Now, shards: &Shards, out: &mut Outputs) {
         if let Some(view) = &*shards.routes()
             && view.map.idx.0 != self.node.newest.idx()
@@ -301,7 +302,7 @@ impl Worker {
         }
     }
 
-    /// Pass one: hands the turn what has come.
+    /// First pass of a batch: passes a session's received bytes to the batch.
     fn read(&mut self, idx: usize) {
         if idx >= GUEST_FIRST {
             if let Some(session) = self.guests.session(idx) {
@@ -310,7 +311,7 @@ impl Worker {
             return;
         }
         let Some(connection) = self.connections.get(idx) else { return };
-        // The number may be another connection's by now.
+        // The index may have been reused by another connection since it was queued.
         if !std::mem::replace(&mut connection.is_queued, false) {
             return;
         }
@@ -323,7 +324,7 @@ impl Worker {
         self.turn.received(&self.node, idx, session, len);
     }
 
-    /// Pass three: sends an answer, and decides what becomes of its connection.
+    /// Third pass of a batch: sends a reply, then keeps, requeues or closes its connection.
     fn answer(&mut self, number: usize, shards: &Shards, out: &mut Outputs) {
         let answer = self.turn.answer(number);
         let idx = answer.connection;
