@@ -33,7 +33,7 @@ struct File {
 }
 
 /// The active faults of a disk.
-#[expect(clippy::struct_excessive_bools, reason = "each may be wrong without the others")]
+#[expect(clippy::struct_excessive_bools, reason = "the faults are independent")]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DiskFaults {
     /// No more bytes can be written.

@@ -33,7 +33,7 @@ impl Memory {
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let config = EngineConfig { limit: LIMIT, cores: 1, value_len_max: None };
-        let geometry = Geometry::new(&config).expect("the limit is one that engines take");
+        let geometry = Geometry::new(&config).expect("the engine accepts the limit");
         let budget = Budget::new(&geometry);
         Self { geometry, budget, seed: HashSeed::new(seed) }
     }
@@ -42,6 +42,6 @@ impl Memory {
     /// clients write.
     pub(super) fn follow(&self, conditions: &Conditions) {
         let limit = if conditions.is_tight.get() { LIMIT_TIGHT } else { LIMIT };
-        self.budget.set_limit(limit).expect("the shards can work with it");
+        self.budget.set_limit(limit).expect("the limit is large enough for the shards");
     }
 }

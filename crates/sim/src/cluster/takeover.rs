@@ -146,8 +146,8 @@ impl Takeover {
 
     /// Makes `heir` take over, and records the slots and keys that may be lost as a result.
     pub(super) fn force(&mut self, world: &mut World, heir: HostId) {
-        let last = self.last.take().expect("hosts were lost before");
-        let known = Arc::clone(newest_map(world).expect("somebody has survived"));
+        let last = self.last.take().expect("the map was recorded before the hosts were lost");
+        let known = Arc::clone(newest_map(world).expect("at least one node survived"));
         let unknown: SlotSet = last.changed_since(&known).collect();
         if !unknown.is_empty() {
             world.cover("takeover.map-behind");
@@ -157,7 +157,7 @@ impl Takeover {
         let left: Vec<Member> = nodes(world).filter_map(|node| node.core().me()).collect();
         let lost = known.slots_where(|config| config.isr.iter().all(|it| !left.contains(it)));
         self.doomed = lost.iter().chain(unknown.iter()).collect();
-        let heir = world.machine_mut::<Node>(heir).expect("there is one fault at a time");
+        let heir = world.machine_mut::<Node>(heir).expect("no other fault stops the survivor");
         let event =
             if heir.core().is_voter() { "takeover.by-voter" } else { "takeover.by-observer" };
         heir.force_takeover(known.members().filter(|it| !left.contains(it)).collect());

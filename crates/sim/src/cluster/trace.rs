@@ -20,7 +20,7 @@ pub fn changes(old: &Map, new: &Map) -> String {
     let mut text = format!("map {} after {}", new.idx.0, old.idx.0);
     let members = |map: &Map| map.members().collect::<Vec<_>>();
     let (before, after) = (members(old), members(new));
-    let mut write = |line: String| write!(text, "{line}").expect("writing to a string");
+    let mut write = |line: String| write!(text, "{line}").expect("writing to a string cannot fail");
     for &member in after.iter().filter(|member| !before.contains(member)) {
         write(format!(", + {}", name(member)));
     }
@@ -36,7 +36,7 @@ pub fn changes(old: &Map, new: &Map) -> String {
     }
     for (change, (first, count, groups)) in alike.iter().take(SHOWN_MAX) {
         let first = first.index();
-        write(format!("\n      {count} slots like {first}, of key groups {groups:?}: {change}"));
+        write(format!("\n      {count} slots like {first}, key groups {groups:?}: {change}"));
     }
     text
 }

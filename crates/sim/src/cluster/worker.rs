@@ -279,7 +279,7 @@ impl Worker {
             });
         }
         for (from, frame) in came {
-            match Frame::from_bytes(&frame).expect("members speak one language") {
+            match Frame::from_bytes(&frame).expect("members send valid frames") {
                 Frame::ForwardedRequest(ask) => {
                     out.cover("cluster.forwarded");
                     let idx = self.guests.admit(from, &ask, now);
@@ -320,7 +320,7 @@ impl Worker {
             !session.is_paused() && !session.has_work() && session.fate() == Disposition::Open;
         let buffer = self.turn.space(session);
         let len = if may_read { buffer.len().min(connection.inbox.len()) } else { 0 };
-        connection.inbox.read_exact(&mut buffer[..len]).expect("so many bytes have come");
+        connection.inbox.read_exact(&mut buffer[..len]).expect("the inbox holds at least `len` bytes");
         self.turn.received(&self.node, idx, session, len);
     }
 
