@@ -1,7 +1,8 @@
-//! What goes wrong, and when: draws faults and repairs them.
+//! Fault injection: chooses random faults, applies them and repairs them.
 //!
-//! *One at a time*: a fault is repaired, then the system must say that it is healed before the next one comes. *Chaos*: faults come
-//! at random times and overlap. At the end everything is repaired.
+//! In *one-at-a-time* mode, the next fault starts only after the previous one is repaired and the
+//! system reports that it has healed. In *chaos* mode, faults start at random times and overlap.
+//! All faults are repaired at the end of a run.
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
@@ -15,56 +16,57 @@ use crate::system::System;
 use crate::time::{MILLISECOND, Moment, nanos};
 use crate::world::World;
 
-/// Faults that are active at a time in chaos; what would be one more is left out.
+/// Maximum number of concurrent faults in chaos mode. Further faults are skipped.
 const ACTIVE_MAX: usize = 4;
-/// How often a healing system is asked whether it is healed.
+/// Interval between checks of whether the system has healed.
 const HEAL_POLL: Duration = Duration::from_millis(20);
 
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FaultKind {
-    /// A process is killed and comes back.
+    /// A process is killed and later restarted.
     Kill,
-    /// A host vanishes and comes back.
+    /// A host loses power and later comes back.
     Vanish,
-    /// A process is stopped between two steps and goes on.
+    /// A process is paused between two steps and later resumed.
     Pause,
-    /// A process is stopped within a step, after it read the clock.
+    /// A process is paused within a step, after it has read the clock.
     PauseWithinStep,
     /// A link is cut in one direction.
     CutOneWay,
     /// A link is cut in both directions.
     CutBothWays,
-    /// A node is cut off from all others, clients included.
+    /// A node is partitioned from all other hosts, including clients.
     Isolate,
-    /// A node gets nothing from other nodes; they hear it.
+    /// A node receives nothing from other nodes, but its own messages arrive.
     Deaf,
-    /// A node is heard by no other node; it hears them.
+    /// A node's messages reach no other node, but it still receives theirs.
     Mute,
-    /// Connections between two nodes, or of all clients to one, are reset.
+    /// The connections between two nodes, or between one node and all clients, are reset.
     Reset,
-    /// A link becomes slow.
+    /// A link's latency increases.
     Slow,
-    /// Datagrams are lost, doubled, reordered.
+    /// Datagrams are lost, duplicated and reordered.
     Datagrams,
-    /// A clock runs at another rate, within what the protocols assume.
+    /// A clock changes its rate, within the drift that the protocols assume.
     ClockRate,
     /// A wall clock jumps.
     WallJump,
-    /// Ticks come late.
+    /// Ticks are delayed.
     LateTicks,
     /// A disk is full.
     DiskFull,
     /// A disk is slow.
     DiskSlow,
-    /// A disk cannot be read, and its process restarts.
+    /// A disk becomes unreadable, and the host's process restarts.
     DiskUnreadable,
-    /// What only the system knows: faults that have a name there, and what else it is worth to leave out.
+    /// Faults defined by the system under test. A system may also tie other optional features to
+    /// this kind, so that they can be turned off.
     Own,
 }
 
 impl FaultKind {
-    /// All kinds.
+    /// All fault kinds.
     pub const ALL: [Self; 19] = [
         Self::Kill,
         Self::Vanish,
@@ -87,7 +89,8 @@ impl FaultKind {
         Self::Own,
     ];
 
-    /// Its name in coverage; without `fault.`, its name on the command line.
+    /// Returns the name of the coverage event. Without the `fault.` prefix, this is the
+    /// command-line name.
     #[must_use]
     pub fn event(self) -> &'static str {
         match self {
@@ -113,58 +116,58 @@ impl FaultKind {
         }
     }
 
-    /// Its name on the command line.
+    /// Returns the name used on the command line.
     #[must_use]
     pub fn name(self) -> &'static str {
         self.event().strip_prefix("fault.").unwrap_or_default()
     }
 
-    /// The kind of a name.
+    /// Looks up a kind by its command-line name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }
 
-/// A set of kinds.
+/// A set of fault kinds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct KindSet(u32);
 
 impl KindSet {
-    /// Every kind but [`FaultKind::Own`].
+    /// Every kind except [`FaultKind::Own`].
     pub const COMMON: Self = Self((1 << (FaultKind::ALL.len() - 1)) - 1);
 
-    /// The set of these kinds.
+    /// Creates a set of the given kinds.
     #[must_use]
     pub fn of(kinds: &[FaultKind]) -> Self {
         Self(kinds.iter().fold(0, |set, &kind| set | 1 << kind as u32))
     }
 
-    /// Whether a kind is in the set.
+    /// Returns whether the set contains `kind`.
     #[must_use]
     pub fn has(self, kind: FaultKind) -> bool {
         self.0 & 1 << kind as u32 != 0
     }
 
-    /// The set without some kinds.
+    /// Returns this set minus `other`.
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
     }
 
-    /// The set with one kind more.
+    /// Returns this set with `kind` added.
     #[must_use]
     pub fn with(self, kind: FaultKind) -> Self {
         Self(self.0 | 1 << kind as u32)
     }
 
-    /// The kinds, in their order.
+    /// Returns the kinds in declaration order.
     pub fn iter(self) -> impl Iterator<Item = FaultKind> {
         FaultKind::ALL.into_iter().filter(move |&kind| self.has(kind))
     }
 }
 
-/// What ends a fault.
+/// The action that ends a fault.
 #[derive(Clone, Debug)]
 enum Repair {
     Start(HostId),
@@ -186,7 +189,7 @@ struct Active {
     repair: Repair,
 }
 
-/// Draws, injects and repairs the faults of one run.
+/// Chooses, injects and repairs the faults of one run.
 #[derive(Debug)]
 pub struct Injector {
     prng: Prng,
@@ -198,16 +201,17 @@ pub struct Injector {
     active: Vec<Active>,
     next: Moment,
     is_calm: bool,
-    /// Since when everything has been repaired, and the system has not yet said that it is healed.
+    /// Time at which all faults were repaired, while the system has not yet reported that it has
+    /// healed.
     healing_since: Option<Moment>,
 }
 
-/// The system did not heal in time after everything was repaired.
+/// The system did not heal in time after all faults were repaired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NotHealed;
 
 impl Injector {
-    /// The faults of a mix.
+    /// Creates an injector for the faults in `mix`.
     #[must_use]
     pub fn new(mix: &Mix, seed: u64) -> Self {
         Self {
@@ -224,18 +228,18 @@ impl Injector {
         }
     }
 
-    /// When there is something to do.
+    /// Returns the time at which [`Self::act`] next has work to do.
     #[must_use]
     pub fn due(&self) -> Moment {
         let repair = self.active.iter().map(|one| one.until).min().unwrap_or(Moment::NEVER);
         repair.min(self.next)
     }
 
-    /// Does what is due: repairs, asks, injects.
+    /// Repairs the faults that are due, checks for healing and injects the next fault.
     ///
     /// # Errors
     ///
-    /// [`NotHealed`], in the mode of one fault at a time.
+    /// Returns [`NotHealed`] if, in one-at-a-time mode, the system does not heal in time.
     pub fn act(&mut self, world: &mut World, system: &mut dyn System) -> Result<(), NotHealed> {
         let now = world.now();
         self.repair(world, system, now);
@@ -272,7 +276,7 @@ impl Injector {
                 self.next = now.after(HEAL_POLL);
             }
         } else if !system.is_healed(world) {
-            // What the last fault began has gone on meanwhile.
+            // A delayed effect of the last fault has made the system unhealthy again.
             self.healing_since = Some(now);
             self.next = now.after(HEAL_POLL);
         } else {
@@ -283,12 +287,12 @@ impl Injector {
         Ok(())
     }
 
-    /// Whether no fault was under way since the last call.
+    /// Returns whether no fault has been active since the previous call.
     pub fn take_calm(&mut self) -> bool {
         core::mem::replace(&mut self.is_calm, self.active.is_empty())
     }
 
-    /// Ends all faults.
+    /// Repairs all active faults and stops injecting new ones.
     pub fn repair_all(&mut self, world: &mut World, system: &mut dyn System) {
         self.repair(world, system, Moment::NEVER);
         self.next = Moment::NEVER;
@@ -335,7 +339,8 @@ impl Injector {
         }
     }
 
-    /// Draws a fault and lets it happen; nothing if its victim is already struck.
+    /// Injects a planned or random fault. Does nothing if the fault needs a running process and the
+    /// victim is down or paused.
     fn inject(&mut self, world: &mut World, system: &mut dyn System) {
         if let Some(fault) = system.planned_fault(world, &mut self.prng) {
             return self.begin(world, system, FaultKind::Own, Repair::Own(fault));
@@ -361,7 +366,7 @@ impl Injector {
         self.begin(world, system, kind, repair);
     }
 
-    /// Sets the time at which a fault that has just struck is repaired.
+    /// Schedules the repair of a fault that was just injected.
     fn begin(&mut self, world: &World, system: &dyn System, kind: FaultKind, repair: Repair) {
         self.is_calm = false;
         let drawn = 10 * MILLISECOND + self.prng.below(nanos(self.length_max));
@@ -463,7 +468,7 @@ impl Injector {
 }
 
 impl FaultKind {
-    /// Whether it needs a process that runs.
+    /// Returns whether this kind of fault needs a running process.
     fn strikes_a_process(self) -> bool {
         match self {
             Self::Kill | Self::Vanish | Self::Pause | Self::PauseWithinStep => true,
@@ -475,7 +480,7 @@ impl FaultKind {
     }
 }
 
-/// The links from hosts of some kinds to a victim.
+/// Returns the links to `victim` from all other hosts whose kind matches the filter.
 fn links_to(
     world: &World,
     victim: HostId,
@@ -485,7 +490,7 @@ fn links_to(
     others.map(|host| (host.id(), victim)).collect()
 }
 
-/// What ends a fault that strikes one host or link.
+/// Returns the repair for a fault that affects one host or link.
 fn repair_of(kind: FaultKind, victim: HostId, other: HostId) -> Repair {
     match kind {
         FaultKind::Kill | FaultKind::Vanish => Repair::Start(victim),

@@ -1,8 +1,8 @@
-//! What the clients asked for and what they were told: the oracle's record of one run.
+//! The history of a run: every client operation and its outcome, as input for the checker.
 //!
-//! An operation whose outcome is [`Outcome::Unknown`] (no answer came) may have taken effect at any moment after it was
-//! asked for, or never; nobody calls it failed. Values are unique within a run, so a value names the write that it came
-//! from; counters count from 1.
+//! An operation with [`Outcome::Unknown`] got no definite reply. It may take effect at any time
+//! after its invocation, or never, so it is not treated as failed. Values are unique within a run,
+//! so a value identifies the write that produced it. Counters start at 1.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,26 +13,27 @@ use crate::clock::Spread;
 use crate::machine::HostId;
 use crate::time::Moment;
 
-/// A call of one client, numbered by it from 0.
+/// Identifies one call of a client. Each client numbers its calls from 0.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CallId(pub u32);
 
-/// A key, as the workload numbers them.
+/// The number of a key in the workload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key(pub u32);
 
-/// A value: unique per write, or a counter's number. 0 says that the key is absent.
+/// A value that is unique per write, or the value of a counter. Zero means that the key is absent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Value(pub u64);
 
 impl Value {
-    /// There is no such key.
+    /// Stands for a missing key.
     pub const ABSENT: Self = Self(0);
-    /// The classes of lengths.
+    /// Number of value length classes.
     pub const CLASSES: u64 = 4;
     const CLASS_SHIFT: u32 = 28;
 
-    /// The value of a write: `client` is unique in the run, and `made` among the client's.
+    /// Builds a unique value. `client` must be unique in the run, and `made` among that client's
+    /// writes.
     #[must_use]
     pub fn unique(client: u32, made: u32, class: u64) -> Self {
         Self(
@@ -42,49 +43,49 @@ impl Value {
         )
     }
 
-    /// How long its bytes are beyond its number: 0 for most, or over a page, or more than one read takes in.
+    /// Returns the number of padding bytes after the value's number. Most values have none; the
+    /// others exceed a page or the size of one read.
     #[must_use]
     pub fn padding_len(self) -> usize {
         [0, 5_000, 13_000, 70_000][(self.0 >> Self::CLASS_SHIFT & (Self::CLASSES - 1)) as usize]
     }
 }
 
-/// What a client asks for.
+/// An operation issued by a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
-    /// The value of a key.
+    /// Reads a key.
     Get(Key),
     /// Writes a key.
     Set(Key, Value),
-    /// Writes a key with a time to live.
+    /// Writes a key with a TTL.
     SetFor(Key, Value, Duration),
     /// Deletes a key.
     Delete(Key),
-    /// Writes a key if it still has the value (that is: the version) that the client saw.
+    /// Writes a key if it still has the value, and therefore the version, that the client last saw.
     Cas {
-        /// The key.
         key: Key,
-        /// The value that must be there; the version on the wire stands for it.
+        /// The value that the key must hold. On the wire, its version stands in for it.
         expected: Value,
-        /// The new value.
+        /// The value to write.
         value: Value,
     },
-    /// Adds one to a counter; an absent one becomes 1.
+    /// Increments a counter. An absent counter becomes 1.
     Incr(Key),
-    /// Writes several keys of one slot at once.
+    /// Writes several keys at once, usually of one slot.
     SetMany(Vec<(Key, Value)>),
     /// Reads several keys of one slot at once.
     GetMany(Vec<Key>),
 }
 
 impl Operation {
-    /// Whether it changes anything.
+    /// Returns whether the operation can modify data.
     #[must_use]
     pub fn is_write(&self) -> bool {
         !matches!(self, Self::Get(_) | Self::GetMany(_))
     }
 
-    /// The keys it is about.
+    /// Returns the keys that the operation touches.
     pub fn keys(&self) -> impl Iterator<Item = Key> {
         let (keys, pairs): (&[Key], &[(Key, Value)]) = match self {
             Self::Get(key)
@@ -100,85 +101,84 @@ impl Operation {
     }
 }
 
-/// What a reply said.
+/// The contents of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reply {
-    /// `Get`: the value. `Incr`: the new number. Others: not looked at.
+    /// The value read by `Get`, or the new counter value after `Incr`. Ignored for other
+    /// operations.
     pub value: Value,
-    /// `Cas`: it was written. `Delete`: the key was there. Others: not looked at.
+    /// Whether a `Cas` wrote its value, or a `Delete` found the key. Ignored for other operations.
     pub is_applied: bool,
-    /// The version of the entry read or written; 0 when none was told.
+    /// Version of the entry that was read or written, or 0 if the reply had none.
     pub version: u64,
-    /// The generation of the slot that answered; grows when the slot was reset to empty.
+    /// Generation of the slot. It increases when the slot is reset to empty.
     pub generation: u64,
 }
 
-/// What a client knows of an operation.
+/// The outcome of an operation as seen by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It was executed, and this came of it.
+    /// The operation was executed, with this reply.
     Done(Reply),
-    /// It was certainly not executed.
+    /// The operation was certainly not executed.
     NotApplied,
-    /// It may have been executed.
+    /// The operation may or may not have been executed.
     Unknown,
 }
 
-/// One operation of the run.
+/// One operation in the history.
 #[derive(Clone, Debug)]
 pub struct Record {
-    /// Who asked.
+    /// Host of the client that issued the operation.
     pub client: HostId,
-    /// What for.
     pub operation: Operation,
-    /// When it was asked.
+    /// Time of the invocation.
     pub invoked: Moment,
-    /// When the outcome was known; [`Moment::NEVER`] while it is not.
+    /// Time at which the outcome became known, or [`Moment::NEVER`] while it is unknown.
     pub returned: Moment,
-    /// What came of it; unknown until it is told.
+    /// The outcome, which is [`Outcome::Unknown`] until the client reports one.
     pub outcome: Outcome,
-    /// What a `GetMany` that is done saw, in the order of its keys.
+    /// Values returned by a completed `GetMany`, in the order of its keys.
     pub values: Vec<Value>,
 }
 
-/// The use of a value that a client had kept since an earlier read.
+/// A near-cache hit: a client reused a value from an earlier read.
 #[derive(Clone, Copy, Debug)]
 pub struct Recalled {
-    /// The key.
     pub key: Key,
-    /// The value.
     pub value: Value,
-    /// When it was used.
+    /// Time of the hit.
     pub at: Moment,
-    /// The client says that it was the newest within this time before, by its own clock.
+    /// Staleness bound on the client's clock: the value must have been the newest at some point
+    /// within this time before the hit.
     pub within: Duration,
 }
 
-/// All operations of a run, in the order in which they were asked.
+/// All operations of a run, in invocation order.
 #[derive(Clone, Debug, Default)]
 pub struct History {
     records: Vec<Record>,
     open: BTreeMap<(HostId, CallId), usize>,
-    /// Keys that may vanish at any time from a moment on, by eviction.
+    /// For each evictable key, the time from which it may be evicted.
     evictable: BTreeMap<Key, Moment>,
-    /// Keys of which nothing is promised.
+    /// Keys that have no guarantees and are not checked.
     pub forfeited: BTreeSet<Key>,
-    /// When each generation of a key began that was not told of in replies.
+    /// Start time of each generation of a key, for resets that replies do not report.
     resets: BTreeMap<(Key, u64), Moment>,
-    /// The last use of each value that was kept, by the read that it came from.
+    /// The last hit on each cached value, indexed by the read that fetched it.
     recalled: BTreeMap<(HostId, CallId), Recalled>,
-    /// What the clocks of the nodes said.
+    /// Skew between the node clocks.
     pub clocks: Spread,
-    /// Who served the keys of a relaxed namespace, and when.
+    /// The primaries that served the keys of a relaxed namespace, and when.
     pub tenures: Tenures,
 }
 
 impl History {
-    /// A client asks.
+    /// Records the invocation of an operation.
     ///
     /// # Panics
     ///
-    /// When the client used this call before without an answer.
+    /// Panics if the client already has an open call with this ID.
     pub fn invoked(&mut self, client: HostId, call: CallId, operation: Operation, at: Moment) {
         let before = self.open.insert((client, call), self.records.len());
         assert!(before.is_none(), "a call is made once");
@@ -193,20 +193,20 @@ impl History {
         });
     }
 
-    /// A `GetMany` that has not returned yet saw these values.
+    /// Records the values read by a `GetMany` that has not returned yet.
     ///
     /// # Panics
     ///
-    /// When the call is not open.
+    /// Panics if the call is not open.
     pub fn saw(&mut self, client: HostId, call: CallId, values: Vec<Value>) {
         self.records[self.open[&(client, call)]].values = values;
     }
 
-    /// A client knows what came of a call. An [`Outcome::Unknown`] stays open for ever.
+    /// Records the outcome of a call. With [`Outcome::Unknown`], the operation gets no return time.
     ///
     /// # Panics
     ///
-    /// When the call was not made or was answered before.
+    /// Panics if the call was never invoked or has already returned.
     pub fn returned(&mut self, client: HostId, call: CallId, outcome: Outcome, at: Moment) {
         let idx = self.open.remove(&(client, call)).expect("an answer belongs to an open call");
         let record = &mut self.records[idx];
@@ -216,45 +216,46 @@ impl History {
         }
     }
 
-    /// A client uses what `call` has told it again.
+    /// Records a near-cache hit on the value that `call` read.
     pub fn recall(&mut self, client: HostId, call: CallId, recalled: Recalled) {
         self.recalled.insert((client, call), recalled);
     }
 
-    /// The last uses of values that were kept.
+    /// Returns the last hit on each cached value.
     pub fn recalled(&self) -> impl Iterator<Item = &Recalled> {
         self.recalled.values()
     }
 
-    /// From `from` on the key may vanish at any moment (its space evicts); once gone, only a write brings it back. The first call counts.
+    /// Allows `key` to be evicted at any time from `from` on. Only a write brings an evicted key
+    /// back. Later calls for the same key are ignored.
     pub fn may_evict(&mut self, key: Key, from: Moment) {
         self.evictable.entry(key).or_insert(from);
     }
 
-    /// The data of a key was given up, and `generation` of it began empty.
+    /// Records that a key's slot was reset and `generation` started empty.
     pub fn reset(&mut self, key: Key, generation: u64, at: Moment) {
         self.resets.entry((key, generation)).or_insert(at);
     }
 
-    /// When what was asked to be written at `at` may be given up with its slot: not, if it was asked for after the last
-    /// reset.
+    /// Returns the time of the first slot reset that can discard a write invoked at `at`, or
+    /// [`Moment::NEVER`] if there is none.
     #[must_use]
     pub fn given_up_from(&self, key: Key, at: Moment) -> Moment {
         self.resets(key).find(|&reset| reset >= at).unwrap_or(Moment::NEVER)
     }
 
-    /// When the slot of a key was reset, in this order.
+    /// Returns the times at which a key's slot was reset, in order.
     pub fn resets(&self, key: Key) -> impl Iterator<Item = Moment> {
         self.resets.range((key, 0)..=(key, u64::MAX)).map(|reset| *reset.1)
     }
 
-    /// When a key may begin to vanish by eviction; [`Moment::NEVER`] for most.
+    /// Returns the time from which a key may be evicted, or [`Moment::NEVER`] if it may not.
     #[must_use]
     pub fn evictable_from(&self, key: Key) -> Moment {
         self.evictable.get(&key).copied().unwrap_or(Moment::NEVER)
     }
 
-    /// All operations, in the order in which they were asked.
+    /// Returns all operations in invocation order.
     #[must_use]
     pub fn records(&self) -> &[Record] {
         &self.records
@@ -264,7 +265,7 @@ impl History {
         &mut self.records
     }
 
-    /// Operations that were answered with certainty.
+    /// Returns the number of operations that are known to have been executed.
     #[must_use]
     pub fn done_count(&self) -> usize {
         self.records.iter().filter(|record| matches!(record.outcome, Outcome::Done(_))).count()

@@ -1,4 +1,4 @@
-//! One host: a disk, clocks, and at most one process.
+//! A simulated host, with a disk, clocks and at most one process.
 //!
 //! ```text
 //!            start                  pause
@@ -9,7 +9,8 @@
 //!    └──── vanish ───── up, no process ◀──────┘     start: running again, memory empty
 //! ```
 //!
-//! A host that is *down* answers nothing; one that is *up without a process* refuses dials and resets what it gets.
+//! A host that is *down* does not respond at all. A host that is *up without a process* refuses new
+//! connections and resets existing ones.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -22,18 +23,18 @@ use crate::machine::{ConnId, DiskId, Factory, Framing, HostId, Input, Machine, O
 use crate::network::{Line, Side};
 use crate::time::Moment;
 
-/// What a host is in the world.
+/// The role of a host in the simulation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Part of the system under test: faults strike it.
+    /// Part of the system under test. All faults apply to it.
     Node,
-    /// A client: only links strike it.
+    /// A client. Only link faults affect it.
     Client,
-    /// Runs what a node runs, and is none that the system counts on: only links strike it.
+    /// Runs the node software, but the system does not depend on it. Only link faults affect it.
     Guest,
 }
 
-/// An input that waits.
+/// An owned [`Input`] that can be queued.
 #[derive(Debug)]
 pub(crate) enum Delivery {
     Start,
@@ -66,7 +67,7 @@ impl Delivery {
         }
     }
 
-    /// The connection it is about.
+    /// Returns the connection that the input concerns, if any.
     pub(crate) fn conn(&self) -> Option<ConnId> {
         match self {
             Self::Opened(conn) | Self::Refused(conn) | Self::Closed(conn) => Some(*conn),
@@ -76,7 +77,7 @@ impl Delivery {
         }
     }
 
-    /// Two numbers for the digest: the kind, and whom it is about.
+    /// Returns two numbers for the digest: the kind of input and its connection or request ID.
     pub(crate) fn words(&self) -> [u64; 2] {
         match self {
             Self::Start => [1, 0],
@@ -92,7 +93,7 @@ impl Delivery {
         }
     }
 
-    /// The bytes that came with it.
+    /// Returns the payload, which is empty for most inputs.
     pub(crate) fn bytes(&self) -> &[u8] {
         match self {
             Self::Received { bytes, .. } | Self::Contents { bytes, .. } => bytes,
@@ -102,44 +103,46 @@ impl Delivery {
     }
 }
 
-/// How a pause begins.
+/// The point at which a process is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PauseKind {
     /// Between two steps.
     Between,
-    /// Within the next step, after the clock was read: what the step does is seen only after the pause.
+    /// Within the next step, after the clock is read. The step's outputs take effect only after the
+    /// pause.
     WithinStep,
 }
 
-/// A stopped process.
+/// The state of a paused process.
 #[derive(Debug)]
 pub(crate) struct Pause {
-    /// One more step is made whose outputs are held.
+    /// Whether one more step runs, with its outputs held until the process resumes.
     pub(crate) is_step_due: bool,
     pub(crate) held: Vec<Output>,
     pub(crate) has_missed_tick: bool,
 }
 
-/// One host.
+/// A simulated host.
 pub struct Host {
     pub(crate) id: HostId,
     pub(crate) kind: Kind,
     pub(crate) factory: Factory,
     pub(crate) machine: Option<Box<dyn Machine>>,
-    /// Processes started so far.
+    /// Number of processes started so far.
     pub(crate) started: u32,
-    /// Grows with each start and each death: events of an earlier life are void.
+    /// Incremented on every process start and exit, so that events for an earlier process are
+    /// ignored.
     pub(crate) life: u32,
     pub(crate) is_up: bool,
     pub(crate) pause: Option<Pause>,
-    /// Inputs that came while the process was stopped.
+    /// Inputs that arrived while the process was paused.
     pub(crate) backlog: VecDeque<Delivery>,
     pub(crate) clock: HostClock,
     pub(crate) disk: Disk,
-    /// Disk requests are answered in order, so not before this.
+    /// Time at which the last disk request completes. Requests complete in order.
     pub(crate) disk_free: Moment,
     pub(crate) tick_next: Instant,
-    /// Up to how late this host's ticks come.
+    /// Maximum delay of this host's ticks.
     pub(crate) tick_late_max: Duration,
     pub(crate) wake_at: Option<Instant>,
     pub(crate) ports: Vec<(u16, Framing)>,
@@ -158,49 +161,49 @@ impl core::fmt::Debug for Host {
 }
 
 impl Host {
-    /// Its place in the world.
+    /// Returns the host's ID.
     #[must_use]
     pub fn id(&self) -> HostId {
         self.id
     }
 
-    /// Node or client.
+    /// Returns the host's role.
     #[must_use]
     pub fn kind(&self) -> Kind {
         self.kind
     }
 
-    /// Whether a process runs or is paused here.
+    /// Returns whether the host has a running or paused process.
     #[must_use]
     pub fn has_process(&self) -> bool {
         self.machine.is_some()
     }
 
-    /// Whether the process is stopped.
+    /// Returns whether the process is paused.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.pause.is_some()
     }
 
-    /// The machine, as its own type; `None` without a process or with another type.
+    /// Returns the machine as type `M`, or `None` if there is no process or it has another type.
     #[must_use]
     pub fn machine<M: Machine>(&self) -> Option<&M> {
         self.machine.as_deref().and_then(|machine| machine.downcast())
     }
 
-    /// The process's clock at a moment.
+    /// Returns the host's monotonic time at true time `at`.
     #[must_use]
     pub fn local(&self, at: Moment) -> Instant {
         self.clock.local(at)
     }
 
-    /// The disk.
+    /// Returns the host's disk.
     #[must_use]
     pub fn disk(&self) -> &Disk {
         &self.disk
     }
 
-    /// How many processes ran here before the present one.
+    /// Returns the number of processes that ran on this host before the current one.
     #[must_use]
     pub fn incarnation(&self) -> u32 {
         self.started.saturating_sub(1)

@@ -1,42 +1,45 @@
-//! A deterministic simulator: hosts, their clocks and disks, the network between them and clients, in one
-//! thread, in virtual time, from one seed.
+//! A deterministic simulator. It runs hosts, clocks, disks, the network and clients on one thread,
+//! in virtual time, from one seed.
 //!
-//! What is simulated are [`machine::Machine`]s: state machines that are handed the time and an input and
-//! hand back everything they want done. The [`world::World`] is their edge: it carries out what they ask
-//! for over a [`network`], on [`disk`]s and by [`clock`]s that fail as real ones do. Everything that
-//! happens is a function of the seed: events are ordered by (time, sequence), no clock is read, no thread
-//! runs, nothing is ordered by a hash.
+//! The simulated programs are [`machine::Machine`]s: state machines that receive the time and an
+//! input and return the effects to perform. The [`world::World`] is their I/O layer. It performs
+//! those effects on a [`network`], [`disk`]s and [`clock`]s that fail as real ones do. A run
+//! depends only on its seed: events are ordered by (time, sequence number), and there are no real
+//! clocks, threads or hash-ordered collections.
 //!
 //! # The model
 //!
-//! **Time.** One true time that no machine sees. Each host's clock has an origin, a rate within ±4 % and a
-//! wall time of its own; a machine is stepped with its host's reading ([`clock`]).
+//! **Time.** There is one true time, which no machine sees. Each host's clock has its own origin,
+//! drift within ±4% and wall time. A machine is stepped with its host's clock reading ([`clock`]).
 //!
-//! **Network.** Connections as TCP gives them: in order and complete while they live, with a delay that
-//! varies per frame. There is no loss inside a connection: a cut link makes it *silent* (frames wait and
-//! arrive after the link heals, or the sender gives the connection up), a reset loses what is in flight,
-//! except a prefix. Both ends learn of a reset at different times, or one never does. Reordering exists
-//! between connections only, duplication only as a retry after a reset. Ports that declare their frames to
-//! be *datagrams* (the edge may drop them when a queue is full) also lose, double and reorder frames, if
-//! the profile says so. A dial to a live host without a listening process is refused; one to a vanished
-//! or cut-off host hangs until a time-out ([`network`]).
+//! **Network.** Connections behave like TCP: while one is open, its frames arrive complete and in
+//! order, each with its own delay. A cut link stalls a connection; its frames arrive after the link
+//! heals, unless the sender times out first. A reset loses the frames in flight, except for a
+//! prefix. The two ends learn of a reset at different times, and one may never learn of it.
+//! Reordering occurs only between connections, and duplication only through retries after a reset.
+//! Ports that declare their frames to be *datagrams*, which the I/O layer may drop when a queue is
+//! full, also lose, duplicate and reorder frames if the profile enables it. Connecting to a live
+//! host without a listener is refused. Connecting to a host that is down or partitioned times out
+//! ([`network`]).
 //!
-//! **Hosts.** A process is killed (peers see their connections end), a host vanishes (peers see nothing),
-//! both come back with empty memory and what their disk kept; a process is paused: its inputs queue up
-//! and time passes ([`world::World`]).
+//! **Hosts.** A process can be killed (peers see their connections close) and a host can lose power
+//! (peers see nothing). Both restart with empty memory and whatever the disk kept. A process can
+//! also be paused: time passes and its inputs queue up ([`world::World`]).
 //!
-//! **Disk.** Named files with appends, syncs and atomic replacement. A crash keeps what was synced and
-//! any prefix of what was not, with a torn tail ([`disk`]).
+//! **Disk.** Named files support append, sync and atomic replacement. A crash keeps the synced data
+//! and an arbitrary prefix of the rest, possibly with a torn tail ([`disk`]).
 //!
-//! **Faults** are drawn by a swarm: each seed has its own mix of kinds and rates, one fault at a time or
-//! overlapping ([`swarm`], [`faults`]).
+//! **Faults.** Each seed has its own mix of fault kinds and rates (swarm testing). Faults occur one
+//! at a time or overlap ([`swarm`], [`faults`]).
 //!
-//! **Checks.** Clients record what they asked and were told in a [`history::History`]; each key's history must be
-//! linearizable ([`check`]). A [`system::System`] adds its own checks after each step and at the end.
+//! **Checks.** Clients record their operations and outcomes in a [`history::History`], and each
+//! key's history must be linearizable ([`check`]). A [`system::System`] adds its own checks after
+//! each step and at the end.
 //!
-//! Left out: bandwidth and congestion, a byte that changes on the way (checksums are the codecs' tests).
+//! Bandwidth, congestion and corruption in transit are not modeled. The codec tests cover
+//! checksums.
 //!
-//! This crate knows nothing of `ringhold`, sockets, real devices and real clocks.
+//! This crate must not depend on the `ringhold` crate, sockets, real devices or real clocks.
 
 pub mod check;
 pub mod clock;

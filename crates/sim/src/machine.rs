@@ -1,16 +1,18 @@
-//! What is simulated: the interface between a deterministic state machine and its edge.
+//! The interface between a deterministic state machine and its I/O layer.
 //!
-//! A machine is stepped with one [`Input`] at a time and answers with [`Outputs`]. It owns no socket, no
-//! file, no clock, no thread, no randomness but the seed it was made with; so the same machine runs under
-//! the simulator and over real sockets.
+//! A machine receives one [`Input`] per step and responds with [`Outputs`]. It has no sockets,
+//! files, clocks or threads, and no randomness other than its seed. The same machine can therefore
+//! run in the simulator and over real sockets.
 //!
-//! **Connections** are named by a [`ConnId`]. The machine chooses the id of one that it dials (below
-//! [`ConnId::ACCEPTED_FROM`], never used before in this life); the edge names those it accepts. After
-//! [`Input::Closed`] or [`Output::Close`] an id means nothing any more: what is sent to it vanishes, as
-//! bytes do that are written to a socket whose reset was not yet read.
+//! **Connections** are identified by a [`ConnId`]. The machine chooses the ID of an outgoing
+//! connection, which must be below [`ConnId::ACCEPTED_FROM`] and not used before by this process.
+//! The I/O layer assigns the IDs of accepted connections. After [`Input::Closed`] or
+//! [`Output::Close`] an ID is invalid. Data sent to it is discarded, like data written to a socket
+//! whose reset has not been read yet.
 //!
-//! **Files**: [`Output::Append`] is in order per file and lasts only after a later [`Output::Sync`] was answered
-//! by [`Input::Synced`]. Requests of one machine are answered in order.
+//! **Files**: [`Output::Append`] is ordered per file, and is durable only once a later
+//! [`Output::Sync`] has completed with [`Input::Synced`]. A machine's disk requests complete in
+//! order.
 
 use core::any::Any;
 
@@ -20,12 +22,12 @@ use crate::check::relaxed::Serving;
 use crate::disk::Disk;
 use crate::history::{CallId, Key, Operation, Outcome, Value};
 
-/// A host of the world: an index, given in the order in which hosts are added.
+/// Identifies a host. IDs are assigned in the order in which hosts are added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostId(pub u32);
 
 impl HostId {
-    /// The host's place in a list of all hosts.
+    /// Returns the host's index in the list of all hosts.
     #[must_use]
     pub fn idx(self) -> usize {
         self.0 as usize
@@ -38,195 +40,178 @@ impl core::fmt::Display for HostId {
     }
 }
 
-/// Where a machine listens: a host and a port of it.
+/// A listening address: a host and a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Address {
-    /// The host.
     pub host: HostId,
-    /// The port, 1 and up.
+    /// Port number, at least 1.
     pub port: u16,
 }
 
-/// A connection as one machine names it; means nothing to another machine.
+/// Identifies a connection within one machine. Other machines use different IDs for it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnId(pub u32);
 
 impl ConnId {
-    /// Ids from here on are given by the edge to connections that it accepts.
+    /// First ID that the I/O layer assigns to accepted connections.
     pub const ACCEPTED_FROM: u32 = 1 << 31;
 }
 
-/// Names a request to the disk, chosen by the machine.
+/// Identifies a disk request. Chosen by the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct DiskId(pub u64);
 
-/// How the frames of a port behave on the way.
+/// The delivery guarantees of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Framing {
-    /// Each frame arrives as it was sent: whole, once, in order.
+    /// Each frame arrives whole, once and in order.
     Frames,
-    /// Bytes: a frame may arrive in pieces.
+    /// A byte stream: a frame may arrive in pieces.
     Stream,
-    /// Whole frames that may be lost, doubled and reordered, if the network's profile says so.
+    /// Whole frames that may be lost, duplicated and reordered, as set by the network profile.
     Datagrams,
 }
 
-/// What happens to a machine.
+/// An event delivered to a machine.
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// The process started; always the first input, and only once.
+    /// The process has started. This is always the first input and occurs once.
     Start,
-    /// Time passed: every tick period of local time, and when a wake-up was asked for. May be late.
+    /// A timer tick, delivered every tick period of local time and for requested wake-ups. It may
+    /// be late.
     Tick,
-    /// A dialled connection is open.
+    /// An outgoing connection has been established.
     Opened(ConnId),
-    /// A dialled connection was refused: the host is there, nobody listens.
+    /// An outgoing connection was refused: the host is up, but nothing listens on the port.
     Refused(ConnId),
-    /// Somebody dialled this port.
+    /// An incoming connection was accepted.
     Accepted {
         /// The new connection.
         conn: ConnId,
-        /// The port that was dialled.
+        /// The local port.
         port: u16,
-        /// The host it came from, as a socket's peer address tells.
+        /// The remote host, as given by a socket's peer address.
         from: HostId,
     },
-    /// A connection ended: closed or reset by the other side, timed out, or never opened.
+    /// A connection was closed or reset by the peer, timed out, or could not be established.
     Closed(ConnId),
-    /// Bytes arrived.
+    /// Data arrived on a connection.
     Received {
-        /// The connection.
         conn: ConnId,
-        /// A frame, or for a [`Framing::Stream`] port some bytes.
+        /// One frame, or any number of bytes on a [`Framing::Stream`] port.
         bytes: &'a [u8],
     },
-    /// Everything appended to the file before this request is durable, or the file was replaced.
+    /// A sync or replacement completed. Everything appended before the request, or the new
+    /// contents, is durable.
     Synced(DiskId),
-    /// The request failed; for a sync or replacement nothing is known about what became durable.
+    /// A disk request failed. After a failed sync or replacement, it is unknown which data is
+    /// durable.
     DiskFailed(DiskId),
-    /// The answer to [`Output::Read`]: the whole file, empty if there is none.
+    /// The result of [`Output::Read`]: the entire file, which is empty if it does not exist.
     Contents {
-        /// The request.
         id: DiskId,
-        /// The file's bytes.
         bytes: &'a [u8],
     },
 }
 
-/// What a machine wants done.
+/// An effect requested by a machine, or an observation for the checker.
 #[derive(Debug)]
 pub enum Output {
-    /// Accept connections on a port from now on.
+    /// Starts accepting connections on a port.
     Listen {
-        /// The port.
         port: u16,
-        /// How its frames behave.
+        /// Delivery guarantees for connections to this port.
         framing: Framing,
     },
-    /// Dial; answered by `Opened`, `Refused` or `Closed` (time-out).
+    /// Opens a connection. The result is `Opened`, `Refused`, or `Closed` on timeout.
     Connect {
-        /// The id that the machine chose.
+        /// The ID that the machine chose for the connection.
         conn: ConnId,
-        /// Whom to dial.
         address: Address,
     },
-    /// Send a frame.
+    /// Sends a frame.
     Send {
-        /// The connection.
         conn: ConnId,
-        /// The frame; from [`Outputs::buffer`], so that its memory is used again.
+        /// The frame. Obtain the vector from [`Outputs::buffer`] to reuse its allocation.
         bytes: Vec<u8>,
     },
-    /// Close a connection in order: what was sent before arrives. There is no answer.
+    /// Closes a connection gracefully, so that data sent earlier still arrives. No input confirms
+    /// the close.
     Close(ConnId),
-    /// Step with [`Input::Tick`] at this time of the local clock, or soon after. The earliest wish counts.
+    /// Requests an [`Input::Tick`] at this local time or soon after. Only the earliest pending
+    /// request is kept.
     WakeAt(Instant),
-    /// Append to a file, making it if there is none.
+    /// Appends to a file, creating it if necessary.
     Append {
-        /// The file.
         file: &'static str,
-        /// What to append.
         bytes: Vec<u8>,
     },
-    /// Make what was appended to the file durable.
+    /// Makes everything appended to a file durable.
     Sync {
-        /// The file.
         file: &'static str,
-        /// The request.
         id: DiskId,
     },
-    /// Replace a file's contents and make that durable (write aside, sync, rename, sync the folder): after a
-    /// crash the file is the old or the new one, never a mixture.
+    /// Atomically and durably replaces a file's contents (write a temporary file, sync, rename,
+    /// sync the directory). After a crash the file is the old or the new one, never a mixture.
     Replace {
-        /// The file.
         file: &'static str,
-        /// Its new contents.
         bytes: Vec<u8>,
-        /// The request.
         id: DiskId,
     },
-    /// Read a file.
+    /// Reads an entire file.
     Read {
-        /// The file.
         file: &'static str,
-        /// The request.
         id: DiskId,
     },
-    /// End this process, as `exit` would; its host restarts it as after a kill.
+    /// Exits the process. The host restarts it, as after a kill.
     Exit,
-    /// A client begins an operation. The oracle's, not an effect.
+    /// Records in the history that a client invoked an operation.
     Invoked {
-        /// Names the call among those of this client.
+        /// Identifies the call among this client's calls.
         call: CallId,
-        /// What is asked for.
         operation: Operation,
     },
-    /// What a read of several keys saw; [`Output::Returned`] follows. The oracle's, not an effect.
+    /// Records in the history the values of a multi-key read. [`Output::Returned`] follows.
     Saw {
-        /// The call.
         call: CallId,
-        /// One for each key.
+        /// One value per key.
         values: Vec<Value>,
     },
-    /// A client knows what became of an operation. The oracle's, not an effect.
+    /// Records in the history the outcome of an operation.
     Returned {
-        /// The call.
         call: CallId,
-        /// What the client was told.
         outcome: Outcome,
     },
-    /// A client uses a value that it has kept, and has not asked for again. The oracle's, not an effect.
+    /// Records in the history that a client served a value from its near cache.
     Recalled {
-        /// The call that told it.
+        /// The call that originally read the value.
         call: CallId,
-        /// Of which key it is.
         key: Key,
-        /// The value.
         value: Value,
-        /// The client says that it was the newest within this time before.
+        /// Staleness bound: the value must have been the newest at some point within this time.
         within: Duration,
     },
-    /// A key's data was given up: this generation of it began empty. Told by any number of machines; the first counts.
+    /// Records in the history that a key's slot was reset to empty. Any number of machines may
+    /// report this; the first report counts.
     Reset {
-        /// The key.
         key: Key,
-        /// The generation that began.
+        /// The new generation of the slot.
         generation: u64,
     },
-    /// How this machine serves keys of a relaxed namespace has changed. The oracle's, not an effect.
+    /// Records in the history a change in how this machine serves keys of a relaxed namespace.
     Serves {
-        /// Their group.
+        /// The key group.
         group: u32,
-        /// `None`: no longer.
+        /// The new state, or `None` if the machine stopped serving the group.
         serving: Option<Serving>,
     },
-    /// Count a named event for this seed's coverage.
+    /// Counts a named event for this seed's coverage.
     Cover(&'static str),
-    /// A line for the trace; made only when [`Outputs::is_traced`].
+    /// Adds a line to the trace. Emitted only if [`Outputs::is_traced`].
     Note(String),
 }
 
-/// Collects what a machine wants done in one step. Owned and reused by the edge.
+/// Collects the outputs of one step. The I/O layer owns and reuses it.
 #[derive(Debug, Default)]
 pub struct Outputs {
     pub(crate) list: Vec<Output>,
@@ -234,45 +219,46 @@ pub struct Outputs {
     pub(crate) is_traced: bool,
 }
 
-/// Buffers kept for use again; more are freed.
+/// Maximum number of buffers kept for reuse.
 const SPARE_MAX: usize = 1024;
-/// Capacity in bytes up to which a buffer is kept.
+/// Maximum capacity of a buffer kept for reuse, in bytes.
 const SPARE_LEN_MAX: usize = 64 * 1024;
 
 impl Outputs {
-    /// Adds one output; they are carried out in order after the step.
+    /// Adds an output. Outputs are executed in order after the step.
     pub fn push(&mut self, output: Output) {
         self.list.push(output);
     }
 
-    /// An empty buffer for a frame or an append, from frames that were delivered.
+    /// Returns an empty buffer for a frame or an append, recycled from delivered frames if
+    /// possible.
     #[must_use]
     pub fn buffer(&mut self) -> Vec<u8> {
         self.spare.pop().unwrap_or_default()
     }
 
-    /// Sends a frame, by [`Output::Send`].
+    /// Adds an [`Output::Send`].
     pub fn send(&mut self, conn: ConnId, bytes: Vec<u8>) {
         self.list.push(Output::Send { conn, bytes });
     }
 
-    /// Dials, by [`Output::Connect`].
+    /// Adds an [`Output::Connect`].
     pub fn connect(&mut self, conn: ConnId, address: Address) {
         self.list.push(Output::Connect { conn, address });
     }
 
-    /// Counts a named event, by [`Output::Cover`].
+    /// Adds an [`Output::Cover`].
     pub fn cover(&mut self, event: &'static str) {
         self.list.push(Output::Cover(event));
     }
 
-    /// Whether somebody reads the trace; notes need not be made otherwise.
+    /// Returns whether tracing is enabled. If not, there is no need to build notes.
     #[must_use]
     pub fn is_traced(&self) -> bool {
         self.is_traced
     }
 
-    /// A line for the trace; `line` is called only if somebody reads it.
+    /// Adds a line to the trace. `line` is called only if tracing is enabled.
     pub fn note(&mut self, line: impl FnOnce() -> String) {
         if self.is_traced {
             self.list.push(Output::Note(line()));
@@ -289,17 +275,19 @@ impl Outputs {
 
 /// A deterministic state machine.
 pub trait Machine: Any {
-    /// Applies one input. `now` was read after the input was received; it never goes back within a life.
+    /// Applies one input. `now` is read after the input arrives and never decreases within one
+    /// process.
     fn step(&mut self, now: Now, input: Input<'_>, out: &mut Outputs);
 
-    /// It is given one tick in so many: a machine that asks for its wake-ups needs few.
+    /// Returns `n` if the machine needs only every `n`th tick. A machine that requests its own
+    /// wake-ups needs few ticks.
     fn tick_stride(&self) -> u32 {
         1
     }
 }
 
 impl dyn Machine {
-    /// The machine as its own type, for a system's checks.
+    /// Returns the machine as its concrete type, so that a system can inspect it.
     #[must_use]
     pub fn downcast<M: Machine>(&self) -> Option<&M> {
         (self as &dyn Any).downcast_ref()
@@ -312,18 +300,17 @@ impl core::fmt::Debug for dyn Machine {
     }
 }
 
-/// What a process finds when it starts.
+/// The environment of a starting process.
 #[derive(Debug)]
 pub struct Birth<'a> {
-    /// Its host.
     pub host: HostId,
-    /// How many processes ran on this host before.
+    /// Number of processes that ran on this host before.
     pub incarnation: u32,
-    /// What the host's disk kept.
+    /// The host's disk, with the data that survived.
     pub disk: &'a Disk,
-    /// The seed of all its randomness.
+    /// Seed for all randomness of the process.
     pub seed: u64,
 }
 
-/// Makes the machine of a host, each time its process starts.
+/// Creates a host's machine each time its process starts.
 pub type Factory = Box<dyn Fn(&Birth<'_>) -> Box<dyn Machine>>;

@@ -1,7 +1,9 @@
-//! The `sim` command: runs seeds of a system and says which show an anomaly, and how to repeat them.
+//! The `sim` command. It runs seeds of a system, reports anomalies and prints the command that
+//! reproduces each one.
 //!
-//! Exit codes: 0 nothing found (or, for a flawed system, something found), 1 otherwise, 2 usage. This crate knows nothing of
-//! `ringhold`, sockets and real devices; the one real clock here tells how fast the simulation ran.
+//! The exit code is 0 if no anomaly was found (or, for a deliberately flawed system, if one was), 1
+//! otherwise, and 2 for a usage error. This crate must not depend on the `ringhold` crate, sockets
+//! or real devices. Its only real clock, here, measures the speed of the simulation.
 #![expect(clippy::print_stdout, reason = "a command that reports")]
 
 use std::cell::Cell;
@@ -22,67 +24,68 @@ use ringhold_sim::swarm::{Mode, Overrides};
 use ringhold_sim::system::Entry;
 use ringhold_sim::{cluster, seeds, selftest};
 
-/// A long run says how far it is after so many seeds.
+/// Number of seeds between progress lines.
 const SEEDS_PER_PROGRESS: u64 = 500;
 
-/// Simulates hosts, network, disks and clients from seeds.
+/// Deterministic simulator for Ringhold: runs hosts, network, disks and clients from a seed.
 #[derive(Debug, Parser)]
 #[command(name = "sim", version)]
 #[expect(clippy::struct_excessive_bools, reason = "flags")]
 struct Args {
-    /// The system to run
+    /// System to simulate
     #[arg(long, default_value = "cluster")]
     system: String,
-    /// List the systems
+    /// List the available systems
     #[arg(long)]
     list: bool,
-    /// One seed
+    /// Run a single seed
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Seeds from A to B, without B
+    /// Run the seeds from A up to, but not including, B
     #[arg(long, value_name = "A..B", default_value = "0..100", value_parser = range)]
     seeds: (u64, u64),
-    /// A file of kept seeds, run instead of a range
+    /// Run the regression seeds in this file instead of a range
     #[arg(long, value_name = "FILE", conflicts_with_all = ["seed", "seeds"])]
     kept: Option<PathBuf>,
-    /// Seeds that run at a time, each on a core
+    /// Number of seeds to run in parallel
     #[arg(long, default_value_t = 1)]
     jobs: u32,
-    /// Run each seed twice and compare everything that happened
+    /// Run each seed twice and check that both runs are identical
     #[arg(long)]
     twice: bool,
     /// Print the system, seed and trace digest of each run, to compare two builds
     #[arg(long)]
     digests: bool,
-    /// Print everything that happens
+    /// Print every event
     #[arg(long)]
     trace: bool,
-    /// Make each failing seed smaller
+    /// Minimize each failing seed
     #[arg(long)]
     minimize: bool,
-    /// Stop after this many anomalies; without it all seeds run
+    /// Stop after this many anomalies (default: run all seeds)
     #[arg(long)]
     anomalies_max: Option<u64>,
-    /// Stop once so many seeds have counted, and fail if the range has fewer; coverage is then that of counted seeds
+    /// Stop after this many seeds have met the size requirements, and fail if the range has fewer.
+    /// Coverage then includes only those seeds
     #[arg(long, value_name = "SEEDS")]
     counted: Option<u64>,
-    /// Fail if an event that the system names happens in too few seeds
+    /// Fail if an event required by the system occurs in too few seeds
     #[arg(long)]
     coverage: bool,
-    /// Take rules of the protocol out in turn, by name or `all`, and tell after how many seeds each is missed; needs a build with
-    /// `--cfg ringhold_mutants`
+    /// Disable each of these protocol rules (or `all`) in turn, and report how many seeds it takes
+    /// to detect that. Requires a build with `--cfg ringhold_mutants`
     #[arg(long, value_name = "RULES", value_delimiter = ',')]
     mutants: Vec<String>,
-    /// Kinds of faults to leave out, with commas between
+    /// Comma-separated fault kinds to disable
     #[arg(long, value_parser = kinds)]
     without: Option<KindSet>,
-    /// Simulated milliseconds with faults
+    /// Length of the fault injection period, in simulated milliseconds
     #[arg(long)]
     duration_ms: Option<u64>,
     /// Number of clients
     #[arg(long)]
     clients: Option<u32>,
-    /// `one` fault at a time, or `chaos`
+    /// Fault mode: `one` (one fault at a time) or `chaos` (overlapping faults)
     #[arg(long, value_parser = mode)]
     mode: Option<Mode>,
 }
@@ -120,7 +123,7 @@ fn main() -> anyhow::Result<ExitCode> {
     Ok(if is_good { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// All systems.
+/// Returns all systems that `--system` can select.
 fn entries() -> impl Iterator<Item = Entry> {
     cluster::ENTRIES.into_iter().chain(selftest::ENTRIES)
 }
@@ -130,7 +133,8 @@ fn entry_of(name: &str) -> anyhow::Result<Entry> {
     entry.with_context(|| format!("no system `{name}`; --list shows them"))
 }
 
-/// Runs kept seeds: those of right systems pass, those of flawed ones are caught.
+/// Runs the regression seeds. Returns whether all correct systems passed and all flawed ones were
+/// caught.
 fn run_kept(path: &PathBuf, args: &Args) -> anyhow::Result<bool> {
     let text = std::fs::read_to_string(path).with_context(|| format!("{}", path.display()))?;
     let kept = match seeds::parse(&text) {
@@ -156,24 +160,24 @@ fn run_kept(path: &PathBuf, args: &Args) -> anyhow::Result<bool> {
     Ok(is_good)
 }
 
-/// What a range of seeds came to.
+/// Aggregated results of a range of seeds.
 #[derive(Debug, Default)]
 struct Totals {
     seeds: u64,
     anomalies: u64,
-    /// The seeds with each kind of anomaly.
+    /// Failing seeds by anomaly kind.
     kinds: BTreeMap<&'static str, BTreeSet<u64>>,
-    /// Seeds that count, with one fault at a time and in chaos.
+    /// Number of seeds that met the size requirements, in one-at-a-time mode and in chaos mode.
     counted: [u64; 2],
     counted_s: f64,
-    /// Seeds that do not, by the reason.
+    /// Number of seeds that did not count, by reason.
     uncounted: BTreeMap<&'static str, u64>,
     operations: [usize; 2],
     frames: u64,
     events: u64,
     simulated_s: f64,
     shares: Shares,
-    /// Seeds whose second run was another.
+    /// Number of seeds whose second run differed from the first.
     unlike: u64,
 }
 
@@ -216,14 +220,15 @@ fn overrides_of(args: &Args) -> Overrides {
     }
 }
 
-/// Says of each rule after how many seeds it is missed; whether all are.
+/// Prints, for each disabled rule, the number of seeds needed to detect it. Returns whether all
+/// were detected.
 #[cfg(ringhold_mutants)]
 fn run_mutants(args: &Args) -> anyhow::Result<bool> {
     use ringhold_cluster::testing::mutants::Rule;
     use ringhold_sim::mutants::miss;
 
     let (entry, overrides) = (entry_of(&args.system)?, overrides_of(args));
-    // Panics are what is looked for.
+    // Panics are expected here and count as detections, so do not print them.
     std::panic::set_hook(Box::new(|_| {}));
     let mut are_all_missed = true;
     for &rule in Rule::ALL {
@@ -284,7 +289,8 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     Ok(totals.unlike == 0 && is_as_expected && is_covered && unmet.is_none())
 }
 
-/// Runs one seed after another that nobody has begun, until `end`, enough counted seeds or too many anomalies.
+/// Claims and runs seeds until `end` is reached, enough seeds have counted, or there are too many
+/// anomalies.
 fn run_next(
     entry: &Entry,
     overrides: &Overrides,
@@ -302,7 +308,7 @@ fn run_next(
         let is_like = !args.twice || run(entry, seed, overrides, false).digest == report.digest;
         let is_wrong = report.anomaly.is_some() && entry.is_right;
         let small = (is_wrong && args.minimize).then(|| minimize(entry, seed, overrides));
-        // What is said of a seed stands together.
+        // Print under the lock, so that the output of different seeds does not interleave.
         let mut totals = totals.lock().unwrap_or_else(PoisonError::into_inner);
         report.trace.iter().for_each(|line| println!("{line}"));
         if args.digests {
@@ -377,11 +383,12 @@ fn print_totals(entry: &Entry, totals: &Totals, real_s: f64) {
 }
 
 thread_local! {
-    /// The seed that runs, for the panic message.
+    /// The seed running on this thread, for the panic message.
     static CURRENT_SEED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// A panic says which seed it was: in a release build it ends the process.
+/// Installs a panic hook that prints the command to reproduce the seed, because a panic aborts a
+/// release build.
 fn announce_panics(entry: &Entry, overrides: &Overrides) {
     let before = std::panic::take_hook();
     let (entry, overrides) = (*entry, overrides.clone());

@@ -1,7 +1,9 @@
-//! Makes a failing seed smaller while it still fails in the same way: fewer kinds of faults, a shorter run, fewer clients.
+//! Minimizes a failing seed by removing fault kinds, shortening the run and reducing the number of
+//! clients while it still fails in the same way.
 //!
-//! Greedy, as delta debugging (Zeller and Hildebrandt, TSE 2002) with one feature at a time: each change is kept if the anomaly's kind
-//! stays. A change shifts what the rest of the seed does, so the result is *a* failing run near the first, not a part of it.
+//! The search is greedy, like delta debugging (Zeller and Hildebrandt, TSE 2002) with one feature
+//! at a time: a change is kept if the anomaly kind stays the same. Each change perturbs the rest of
+//! the run, so the result is a similar failing run and not a subset of the original.
 
 use core::fmt::Write;
 
@@ -10,10 +12,11 @@ use crate::runner;
 use crate::swarm::{Mix, Overrides};
 use crate::system::Entry;
 
-/// The shortest run tried, in milliseconds.
+/// Minimum run length to try, in milliseconds.
 const DURATION_MIN_MS: u64 = 500;
 
-/// Overrides under which the seed still shows an anomaly of the same kind; `overrides` if it shows none to begin with.
+/// Returns reduced overrides with which the seed still produces the same kind of anomaly. Returns
+/// `overrides` unchanged if the seed does not fail.
 #[must_use]
 pub fn minimize(entry: &Entry, seed: u64, overrides: &Overrides) -> Overrides {
     let mut best = overrides.clone();
@@ -55,7 +58,7 @@ pub fn minimize(entry: &Entry, seed: u64, overrides: &Overrides) -> Overrides {
     }
 }
 
-/// The flags that repeat a run with these overrides.
+/// Formats overrides as command-line flags.
 #[must_use]
 pub fn flags(overrides: &Overrides) -> String {
     let mut flags = String::new();

@@ -1,6 +1,7 @@
-//! Takes each rule of the protocol out in turn, and counts the seeds that the simulator needs to miss it.
+//! Mutation testing: disables one protocol rule at a time and counts the seeds that the simulator
+//! needs to detect it.
 //!
-//! Only builds with `--cfg ringhold_mutants` have it.
+//! This module is compiled only with `--cfg ringhold_mutants`.
 
 use ringhold_cluster::testing::mutants::{Rule, take_out};
 
@@ -9,16 +10,17 @@ use crate::runner::run;
 use crate::swarm::Overrides;
 use crate::system::Entry;
 
-/// When a rule was missed.
+/// The detection of a disabled rule.
 #[derive(Clone, Debug)]
 pub struct Missed {
-    /// Seeds that were run, that one included.
+    /// Number of seeds run, including the one that failed.
     pub seeds: u64,
-    /// What was seen.
+    /// The anomaly that revealed the missing rule.
     pub anomaly: Anomaly,
 }
 
-/// Runs seeds without `rule` until one shows an anomaly that it does not show with the rule; `None`: none does.
+/// Runs seeds with `rule` disabled until one fails that passes with the rule enabled. Returns
+/// `None` if no seed does.
 #[must_use]
 pub fn miss(
     (entry, overrides): (&Entry, &Overrides),

@@ -1,15 +1,18 @@
-//! The state of the network: links between hosts and the connections over them. [`crate::world`] moves the bytes.
+//! Network state: the links between hosts and the connections over them. [`crate::world`] delivers
+//! the data.
 //!
-//! A *link* is directed, from one host to another. It delays each frame by a time drawn anew, may be slowed down, and may be *cut*:
-//! then nothing arrives, in one direction or, with a second cut, in both. Cuts are counted: two faults may cut one link.
+//! A *link* is directed. It delays each frame by a random time and can be slowed down or *cut*. A
+//! cut link delivers nothing; blocking both directions takes two cuts. Cuts are counted, because
+//! two faults may cut the same link.
 //!
-//! A *connection* has two ends and two lanes. In a lane nothing overtakes. What arrives while the link is cut (or the
-//! target host is down) waits in the lane, as a kernel would send it again; when the link heals it arrives, at most
-//! [`RETRANSMIT_MAX`] and a delay later. A kernel that got no acknowledgement for [`NetworkProfile::stall_max`] gives the connection
-//! up: its own process is told, the other end stays half-open and silent until it sends into the dead one and is
-//! answered by a reset. A one-way cut also keeps acknowledgements back, so the side whose frames do arrive gives up too.
+//! A *connection* has two ends and one FIFO *lane* per direction. While the link is cut or the
+//! target host is down, data waits in the lane, which models TCP retransmission. It arrives at most
+//! [`RETRANSMIT_MAX`] plus one delay after the link heals. A sender that gets no acknowledgment for
+//! [`NetworkProfile::stall_max`] aborts the connection and notifies its process. The other end
+//! stays half-open until it sends data and gets a reset in return. A one-way cut also blocks
+//! acknowledgments, so the side whose frames do arrive times out too.
 //!
-//! A host never loses contact with itself.
+//! A host can always reach itself.
 
 use std::collections::VecDeque;
 
@@ -19,38 +22,38 @@ use ringhold_types::time::Duration;
 use crate::machine::{ConnId, Framing, HostId};
 use crate::time::{MILLISECOND, Moment, nanos};
 
-/// After a link heals, the longest time until what waited is sent again.
+/// Maximum time from the healing of a link until waiting data is retransmitted.
 pub const RETRANSMIT_MAX: Duration = Duration::from_millis(200);
-/// The longest delay between a host and itself.
+/// Maximum loopback delay, in nanoseconds.
 const LOOPBACK_NANOS_MAX: u64 = MILLISECOND / 20;
 
-/// How the network behaves when nothing is wrong, and how datagrams fare.
+/// Latency, timeouts and datagram error rates of the network.
 #[derive(Clone, Copy, Debug)]
 pub struct NetworkProfile {
-    /// The shortest delay of a frame.
+    /// Minimum delay of a frame.
     pub delay_min: Duration,
-    /// The longest delay of most frames.
+    /// Maximum delay of a frame, apart from latency spikes.
     pub delay_max: Duration,
-    /// How many of a thousand frames are delayed by up to [`Self::spike_max`] more.
+    /// Share of frames that hit a latency spike, per mille.
     pub spike_per_mille: u64,
-    /// See [`Self::spike_per_mille`].
+    /// Maximum extra delay of a latency spike.
     pub spike_max: Duration,
-    /// A dial that is not answered ends after this time.
+    /// Timeout of a connection attempt.
     pub dial_timeout: Duration,
-    /// A connection without acknowledgements ends after this time.
+    /// Time without acknowledgments after which a connection is aborted.
     pub stall_max: Duration,
-    /// How many of a thousand frames on stream ports arrive in two pieces.
+    /// Share of frames on stream ports that arrive in two pieces, per mille.
     pub split_per_mille: u64,
-    /// How many of a thousand datagrams are lost.
+    /// Share of datagrams that are lost, per mille.
     pub loss_per_mille: u64,
-    /// How many of a thousand datagrams arrive twice.
+    /// Share of datagrams that are duplicated, per mille.
     pub double_per_mille: u64,
-    /// How many of a thousand datagrams may overtake others.
+    /// Share of datagrams that may be reordered, per mille.
     pub reorder_per_mille: u64,
 }
 
 impl NetworkProfile {
-    /// A local network without trouble.
+    /// Returns the profile of a healthy local network.
     #[must_use]
     pub fn calm() -> Self {
         Self {
@@ -68,14 +71,14 @@ impl NetworkProfile {
     }
 }
 
-/// A connection in the table; stale once the connection is gone.
+/// A handle to a connection in the table. It becomes stale when the connection is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Line {
     pub(crate) idx: u32,
     serial: u32,
 }
 
-/// One of a connection's two ends.
+/// One of the two ends of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
     Dialler,
@@ -91,16 +94,16 @@ impl Side {
     }
 }
 
-/// What travels in a lane.
+/// A unit of traffic in a lane.
 #[derive(Debug)]
 pub(crate) enum Item {
-    /// The dial was accepted.
+    /// The connection attempt was accepted.
     Accepted,
-    /// The dial was refused.
+    /// The connection attempt was refused.
     Refused,
-    /// A frame.
+    /// A frame, or part of one on a stream port.
     Bytes(Vec<u8>),
-    /// The sender closed.
+    /// The sender closed the connection.
     End,
 }
 
@@ -118,15 +121,16 @@ pub(crate) struct End {
     pub(crate) phase: Phase,
 }
 
-/// What travels from one end to the other.
+/// One direction of a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Lane {
     pub(crate) last_arrival: Moment,
-    /// What could not arrive, in order.
+    /// Items that could not be delivered yet, in order.
     pub(crate) waiting: VecDeque<Item>,
-    /// Since when the sender has had no acknowledgement.
+    /// Time since which the sender has received no acknowledgment.
     pub(crate) silent_since: Option<Moment>,
-    /// Whether the sender gave up: something is missing before all that is still under way.
+    /// Whether the sender timed out and dropped data. Items still in flight lie behind that gap and
+    /// are discarded.
     pub(crate) has_hole: bool,
 }
 
@@ -146,7 +150,7 @@ impl Connection {
         }
     }
 
-    /// The lane that an end sends on.
+    /// Returns the lane on which `side` sends.
     pub(crate) fn lane_from(&mut self, side: Side) -> &mut Lane {
         match side {
             Side::Dialler => &mut self.lanes[0],
@@ -154,7 +158,7 @@ impl Connection {
         }
     }
 
-    /// The hosts of the lane that an end sends on: from, to.
+    /// Returns the source and destination hosts of the lane on which `side` sends.
     pub(crate) fn way_from(&self, side: Side) -> (HostId, HostId) {
         match side {
             Side::Dialler => (self.ends[0].host, self.ends[1].host),
@@ -163,17 +167,17 @@ impl Connection {
     }
 }
 
-/// A directed link's trouble.
+/// The active faults of a directed link.
 #[derive(Clone, Copy, Debug, Default)]
 struct Link {
     cuts: u32,
     slowed_by: Duration,
 }
 
-/// Links and connections.
+/// All links and connections.
 #[derive(Debug)]
 pub struct Network {
-    /// How it behaves.
+    /// Current latency, timeouts and error rates.
     pub profile: NetworkProfile,
     hosts: usize,
     links: Vec<Link>,
@@ -210,7 +214,7 @@ impl Network {
         &mut self.links[from.idx() * self.hosts + to.idx()]
     }
 
-    /// Whether nothing arrives from one host at another.
+    /// Returns whether the link from one host to another is cut.
     #[must_use]
     pub fn is_cut(&self, from: HostId, to: HostId) -> bool {
         from != to && self.links[from.idx() * self.hosts + to.idx()].cuts > 0
@@ -229,7 +233,7 @@ impl Network {
         self.link(from, to).slowed_by = by;
     }
 
-    /// The delay of the next frame on a link, in nanoseconds.
+    /// Returns a random delay for the next frame on a link, in nanoseconds.
     pub(crate) fn delay(&mut self, from: HostId, to: HostId) -> u64 {
         if from == to {
             return 1 + self.prng.below(LOOPBACK_NANOS_MAX);
@@ -243,7 +247,7 @@ impl Network {
         delay + nanos(self.links[from.idx() * self.hosts + to.idx()].slowed_by)
     }
 
-    /// A new connection, dialled and not answered.
+    /// Adds a connection that has been initiated but not yet accepted.
     pub(crate) fn dial(&mut self, from: HostId, conn: ConnId, to: HostId) -> Line {
         let dialler = End { host: from, conn, phase: Phase::Dialling };
         let acceptor =
@@ -260,13 +264,13 @@ impl Network {
         Line { idx, serial: 0 }
     }
 
-    /// The connection, unless it is gone.
+    /// Returns the connection, or `None` if the handle is stale.
     pub(crate) fn get(&mut self, line: Line) -> Option<&mut Connection> {
         let connection = &mut self.connections[line.idx as usize];
         (connection.serial == line.serial).then_some(connection)
     }
 
-    /// Closes one end; when both are, the connection is gone with all that is in it.
+    /// Closes one end. Once both ends are closed, removes the connection and its buffered data.
     pub(crate) fn close(&mut self, line: Line, side: Side) {
         let Some(connection) = self.get(line) else { return };
         connection.end(side).phase = Phase::Closed;
@@ -277,7 +281,7 @@ impl Network {
         }
     }
 
-    /// The living connections between two hosts, in the order of the table.
+    /// Returns the live connections between two hosts, in table order.
     pub(crate) fn between(&self, one: HostId, other: HostId) -> Vec<Line> {
         self.living(|ends| {
             let hosts = (ends[0].host, ends[1].host);
@@ -285,7 +289,7 @@ impl Network {
         })
     }
 
-    /// The living connections of a host.
+    /// Returns the live connections of a host.
     pub(crate) fn of(&self, host: HostId) -> Vec<Line> {
         self.living(|ends| ends.iter().any(|end| end.host == host))
     }

@@ -1,7 +1,8 @@
-//! The event queue: what happens next, by (time, sequence).
+//! The event queue, ordered by (time, sequence number).
 //!
-//! The heap holds keys of 16 bytes only; the events wait in a slab beside it and are moved once in and once out.
-//! Two events of one moment happen in the order in which they were put in, so a run is repeatable.
+//! The heap holds only 16-byte keys. The events live in a separate slab, so each is moved in once
+//! and out once. Events with the same time are popped in insertion order, which keeps runs
+//! reproducible.
 
 use core::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -9,13 +10,13 @@ use std::collections::BinaryHeap;
 use crate::digest::halves;
 use crate::time::Moment;
 
-/// When an event happens, the how manyth it was, and its place in the slab, from the highest bits on.
+/// A heap key. From the most significant bits down: event time, sequence number and slab index.
 type Due = u128;
 
-/// Bits of a place: so many events can wait at a time.
+/// Width of the slab index in bits, which limits the number of pending events.
 const PLACE_BITS: u32 = 24;
 
-/// Events in the order of their time; those of one moment in the order of [`Queue::push`].
+/// A priority queue of events ordered by time, with ties in the order of [`Queue::push`].
 #[derive(Debug)]
 pub struct Queue<E> {
     heap: BinaryHeap<Reverse<Due>>,
@@ -25,13 +26,13 @@ pub struct Queue<E> {
 }
 
 impl<E> Queue<E> {
-    /// An empty queue.
+    /// Creates an empty queue.
     #[must_use]
     pub fn new() -> Self {
         Self { heap: BinaryHeap::new(), slab: Vec::new(), free: Vec::new(), pushed: 0 }
     }
 
-    /// Puts in an event that happens at `at`. O(log n).
+    /// Schedules an event at time `at`, in O(log n).
     pub fn push(&mut self, at: Moment, event: E) {
         let place = self.free.pop().unwrap_or(self.slab.len());
         if place == self.slab.len() {
@@ -45,7 +46,7 @@ impl<E> Queue<E> {
         self.pushed += 1;
     }
 
-    /// Takes out the next event, if it happens before or at `end`. O(log n).
+    /// Removes and returns the next event if it is due at or before `end`, in O(log n).
     pub fn pop_until(&mut self, end: Moment) -> Option<(Moment, E)> {
         let &Reverse(due) = self.heap.peek()?;
         let [order, at] = halves(due);
@@ -60,13 +61,13 @@ impl<E> Queue<E> {
         Some((at, event))
     }
 
-    /// Events that wait.
+    /// Returns the number of pending events.
     #[must_use]
     pub fn len(&self) -> usize {
         self.heap.len()
     }
 
-    /// Whether nothing waits.
+    /// Returns whether no event is pending.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.heap.is_empty()
