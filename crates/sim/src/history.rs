@@ -181,7 +181,7 @@ impl History {
     /// Panics if the client already has an open call with this ID.
     pub fn invoked(&mut self, client: HostId, call: CallId, operation: Operation, at: Moment) {
         let before = self.open.insert((client, call), self.records.len());
-        assert!(before.is_none(), "a call is made once");
+        assert!(before.is_none(), "the call ID is already in use");
         let outcome = Outcome::Unknown;
         self.records.push(Record {
             client,
@@ -208,7 +208,7 @@ impl History {
     ///
     /// Panics if the call was never invoked or has already returned.
     pub fn returned(&mut self, client: HostId, call: CallId, outcome: Outcome, at: Moment) {
-        let idx = self.open.remove(&(client, call)).expect("an answer belongs to an open call");
+        let idx = self.open.remove(&(client, call)).expect("an outcome belongs to an open call");
         let record = &mut self.records[idx];
         record.outcome = outcome;
         if outcome != Outcome::Unknown {

@@ -4,7 +4,7 @@
 //! The exit code is 0 if no anomaly was found (or, for a deliberately flawed system, if one was), 1
 //! otherwise, and 2 for a usage error. This crate must not depend on the `ringhold` crate, sockets
 //! or real devices. Its only real clock, here, measures the speed of the simulation.
-#![expect(clippy::print_stdout, reason = "a command that reports")]
+#![expect(clippy::print_stdout, reason = "the command prints its report to stdout")]
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,17 +91,17 @@ struct Args {
 }
 
 fn range(text: &str) -> Result<(u64, u64), String> {
-    let ends = text.split_once("..").ok_or("two numbers with `..` between")?;
+    let ends = text.split_once("..").ok_or("expected a range such as 0..100")?;
     let number = |text: &str| text.parse().map_err(|_| format!("`{text}` is not a number"));
     Ok((number(ends.0)?, number(ends.1)?))
 }
 
 fn kinds(text: &str) -> Result<KindSet, String> {
-    seeds::kinds(text).ok_or_else(|| format!("`{text}` has an unknown kind of fault"))
+    seeds::kinds(text).ok_or_else(|| format!("`{text}` contains an unknown fault kind"))
 }
 
 fn mode(text: &str) -> Result<Mode, String> {
-    seeds::mode(text).ok_or_else(|| "`one` or `chaos`".to_owned())
+    seeds::mode(text).ok_or_else(|| "expected `one` or `chaos`".to_owned())
 }
 
 fn main() -> anyhow::Result<ExitCode> {
@@ -130,7 +130,7 @@ fn entries() -> impl Iterator<Item = Entry> {
 
 fn entry_of(name: &str) -> anyhow::Result<Entry> {
     let entry = entries().find(|entry| entry.name == name);
-    entry.with_context(|| format!("no system `{name}`; --list shows them"))
+    entry.with_context(|| format!("unknown system `{name}`: use --list to show the available systems"))
 }
 
 /// Runs the regression seeds. Returns whether all correct systems passed and all flawed ones were
@@ -148,14 +148,14 @@ fn run_kept(path: &PathBuf, args: &Args) -> anyhow::Result<bool> {
         report.trace.iter().for_each(|line| println!("{line}"));
         if report.anomaly.is_none() != entry.is_right {
             is_good = false;
-            println!("kept seed {} of {}: not as expected", one.seed, one.system);
+            println!("regression seed {} of {}: unexpected result", one.seed, one.system);
             print_anomaly(&entry, one.seed, &one.overrides, &report);
         }
     }
     println!(
-        "{} kept seeds, {}",
+        "{} regression seeds, {}",
         kept.len(),
-        if is_good { "as expected" } else { "not as expected" }
+        if is_good { "all as expected" } else { "some with unexpected results" }
     );
     Ok(is_good)
 }
@@ -257,10 +257,10 @@ fn run_mutants(args: &Args) -> anyhow::Result<bool> {
 
 #[cfg(not(ringhold_mutants))]
 fn run_mutants(_args: &Args) -> anyhow::Result<bool> {
-    bail!("rules can be taken out of a build with `--cfg ringhold_mutants` only")
+    bail!("--mutants requires a build with `--cfg ringhold_mutants`")
 }
 
-#[expect(clippy::disallowed_methods, reason = "how fast the simulation runs is real time")]
+#[expect(clippy::disallowed_methods, reason = "the speed of the simulation is measured in real time")]
 fn run_range(args: &Args) -> anyhow::Result<bool> {
     let entry = entry_of(&args.system)?;
     let seeds = args.seed.map_or(args.seeds.0..args.seeds.1, |seed| seed..seed + 1);
@@ -278,8 +278,8 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     let missed = totals.shares.missed((entry.make)().minimums());
     for one in missed.iter().filter(|_| args.coverage) {
         match one.percent {
-            0 => println!("{} never happened", one.event),
-            percent => println!("{} happened in less than {percent} % of the seeds", one.event),
+            0 => println!("event {} never occurred", one.event),
+            percent => println!("event {} occurred in fewer than {percent}% of the seeds", one.event),
         }
     }
     let is_as_expected = (totals.anomalies == 0) == entry.is_right;
@@ -316,12 +316,12 @@ fn run_next(
         }
         if !is_like {
             totals.unlike += 1;
-            println!("seed {seed}: the second run was another");
+            println!("seed {seed}: the second run differed from the first");
         }
         totals.add(seed, &report, args);
         if is_wrong {
             print_anomaly(entry, seed, overrides, &report);
-            small.iter().for_each(|small| println!("smaller: {}", repeat(entry, seed, small)));
+            small.iter().for_each(|small| println!("minimized: {}", repeat(entry, seed, small)));
         }
         if totals.seeds.is_multiple_of(SEEDS_PER_PROGRESS) {
             println!(
@@ -360,7 +360,8 @@ fn print_totals(entry: &Entry, totals: &Totals, real_s: f64) {
     }
     let [asked, done] = totals.operations;
     println!(
-        "{}: {} seeds, {:.0} s simulated in {real_s:.1} s ({:.0} x), {asked} operations ({done} answered), {} frames, {} events",
+        "{}: {} seeds, {:.0} s simulated in {real_s:.1} s ({:.0} x), {asked} operations ({done} \
+         completed), {} frames, {} events",
         entry.name,
         totals.seeds,
         totals.simulated_s,
@@ -370,7 +371,8 @@ fn print_totals(entry: &Entry, totals: &Totals, real_s: f64) {
     );
     let ([one, chaos], hours) = (totals.counted, totals.counted_s / 3600.0);
     println!(
-        "{} seeds counted ({one} with one fault at a time, {chaos} in chaos), {hours:.2} simulated hours",
+        "{} seeds counted ({one} with one fault at a time, {chaos} in chaos mode), {hours:.2} \
+         simulated hours",
         totals.counted()
     );
     for (reason, seeds) in &totals.uncounted {

@@ -65,20 +65,20 @@ pub fn flags(overrides: &Overrides) -> String {
     if overrides.without != KindSet::default() {
         let kinds: Vec<&str> =
             overrides.without.iter().map(crate::faults::FaultKind::name).collect();
-        write!(flags, " --without {}", kinds.join(",")).expect("writing to a string");
+        write!(flags, " --without {}", kinds.join(",")).expect("writing to a string cannot fail");
     }
     if let Some(duration_ms) = overrides.duration_ms {
-        write!(flags, " --duration-ms {duration_ms}").expect("writing to a string");
+        write!(flags, " --duration-ms {duration_ms}").expect("writing to a string cannot fail");
     }
     if let Some(clients) = overrides.clients {
-        write!(flags, " --clients {clients}").expect("writing to a string");
+        write!(flags, " --clients {clients}").expect("writing to a string cannot fail");
     }
     if let Some(mode) = overrides.mode {
         let mode = match mode {
             crate::swarm::Mode::OneAtATime => "one",
             crate::swarm::Mode::Chaos => "chaos",
         };
-        write!(flags, " --mode {mode}").expect("writing to a string");
+        write!(flags, " --mode {mode}").expect("writing to a string cannot fail");
     }
     flags
 }

@@ -226,7 +226,7 @@ impl Network {
 
     pub(crate) fn mend(&mut self, from: HostId, to: HostId) {
         let link = self.link(from, to);
-        link.cuts = link.cuts.checked_sub(1).expect("a cut link is mended");
+        link.cuts = link.cuts.checked_sub(1).expect("only a cut link can be healed");
     }
 
     pub(crate) fn slow(&mut self, from: HostId, to: HostId, by: Duration) {
@@ -258,7 +258,7 @@ impl Network {
             connection.ends = ends;
             return Line { idx, serial: connection.serial };
         }
-        let idx = u32::try_from(self.connections.len()).expect("fewer connections than 2^32");
+        let idx = u32::try_from(self.connections.len()).expect("the connection count fits in a u32");
         let lanes = [Lane::default(), Lane::default()];
         self.connections.push(Connection { serial: 0, ends, lanes, framing: Framing::Frames });
         Line { idx, serial: 0 }

@@ -40,7 +40,7 @@ impl<E> Queue<E> {
         } else {
             self.slab[place] = Some(event);
         }
-        assert!(place < 1 << PLACE_BITS, "there is a place for each event that waits");
+        assert!(place < 1 << PLACE_BITS, "too many pending events");
         let order = u128::from(self.pushed) << PLACE_BITS | place as u128;
         self.heap.push(Reverse(u128::from(at.0) << 64 | order));
         self.pushed += 1;
@@ -57,7 +57,7 @@ impl<E> Queue<E> {
         self.heap.pop();
         let place = usize::try_from(order & ((1 << PLACE_BITS) - 1)).unwrap_or(usize::MAX);
         self.free.push(place);
-        let event = self.slab[place].take().expect("a key of the heap has its event");
+        let event = self.slab[place].take().expect("every heap key has an event in the slab");
         Some((at, event))
     }
 
