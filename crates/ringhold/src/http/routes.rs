@@ -18,6 +18,7 @@ use ringhold_cluster::map::health::SlotCounts;
 use ringhold_node::commands::http::refusal_of_access;
 use ringhold_node::shard::invalidation::Questions;
 use ringhold_store::hash::HashSeed;
+use ringhold_types::size::ByteSize;
 use ringhold_types::time::Now;
 use ringhold_wire::http::encode::problem;
 use ringhold_wire::http::routes::{self, Resource, name_of};
@@ -107,7 +108,7 @@ impl State {
             return refusal;
         }
         let Some(resource) = resource else {
-            return self.problem(404, "no-such-route", "nothing is served at this path");
+            return self.problem(404, "no-such-route", "no route matches this path");
         };
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
         let is_post = parts.method == Method::POST;
@@ -186,7 +187,7 @@ impl State {
             return self.problem(
                 404,
                 "no-such-operation",
-                "it never was, or ended long ago, or its node did",
+                "operation not found: it never existed, ended long ago, or its node has stopped",
             );
         };
         if !is_to_end {
@@ -207,7 +208,7 @@ impl State {
     }
 
     pub(super) fn nothing_to_cancel(&self) -> Reply {
-        self.problem(409, "operation-ended", "there is nothing left to cancel")
+        self.problem(409, "operation-ended", "the operation has already ended")
     }
 
     pub(super) fn refused(&self, parts: &Parts, is_health: bool) -> Option<Reply> {
@@ -252,7 +253,7 @@ impl State {
     }
 
     pub(super) fn not_allowed(&self, path: &str) -> Reply {
-        let mut reply = self.problem(405, "method-not-allowed", "this path knows other methods");
+        let mut reply = self.problem(405, "method-not-allowed", "this path does not support the method: see the Allow header");
         if let Ok(allow) = HeaderValue::from_str(&allowed(path)) {
             reply.headers_mut().insert(ALLOW, allow);
         }
@@ -267,7 +268,7 @@ impl State {
             record.is_some_and(|record| record.state.gives_up())
         });
         if is_leaving || node.process.is_draining.load(Relaxed) {
-            return self.problem(503, "draining", "the node stops: use another one");
+            return self.problem(503, "draining", "the node is draining: use another node");
         }
         let mut text = "ready\n".to_owned();
         if long_uri::query(parts).starts_with("verbose") {
@@ -324,7 +325,7 @@ impl State {
             return Err(self.problem(415, "not-json", "send the body as application/json"));
         }
         self.gather(body, len_max).await.map_err(|error| {
-            let detail = format!("the body is over {len_max} bytes");
+            let detail = format!("the body exceeds the limit of {}", ByteSize::from(len_max));
             self.not_gathered(error, "body-too-large", &detail)
         })
     }

@@ -133,7 +133,7 @@ impl State {
                 let seen = match self.seen(map).await {
                     Ok(seen) => seen,
                     Err(why) => {
-                        let detail = format!("{why}: until it does, load moves nothing");
+                        let detail = format!("{why}: load balancing is suspended until all nodes report");
                         return self.problem(503, "not-told", &detail);
                     }
                 };
@@ -146,14 +146,15 @@ impl State {
     }
 
     async fn tune(&self, map: &Map, parts: &Parts, body: Upload) -> Reply {
-        let example = r#"{\"enabled\":false}; it also knows threshold, goal, hold_s, settle_s, cooldown_s, copies, bytes_per_s, busy, cpu, bytes, operations, spread_from and loan_ms"#;
+        let example = r#"{\"enabled\":false}; other fields: threshold, goal, hold_s, settle_s, cooldown_s, copies, bytes_per_s, busy, cpu, bytes, operations, spread_from and loan_ms"#;
         let change: BalancerChange = match self.sent(parts, body, example).await {
             Ok(change) => change,
             Err(reply) => return *reply,
         };
         let Some(tuning) = change.applied_to(map.balancing.tuning) else {
-            let detail = "goal is 1 to threshold, threshold at most 100, settle_s at least 1, no time is over a day, bytes_per_s is not 0, loan_ms 1 to 50, \
-                and one of cpu, bytes and operations is not";
+            let detail = "goal must be 1 to threshold, threshold at most 100, hold_s at most 86400, \
+                 settle_s 1 to 86400, cooldown_s at most 900, copies at most 1024 and loan_ms 1 \
+                 to 50; bytes_per_s and at least one of cpu, bytes and operations must be above 0";
             return self.problem(400, "bad-setting", detail);
         };
         let is_done = |map: &Map| map.balancing.tuning == tuning;
@@ -171,7 +172,7 @@ impl State {
     /// A message if a node's load report is missing or implausible.
     async fn seen(&self, map: &Map) -> Result<Seen, String> {
         let told = self.ask_all(&[b"CLUSTER", b"LOAD-REPORT"]).await;
-        let told = told.ok_or("one of the nodes does not tell its load")?;
+        let told = told.ok_or("a node did not report its load")?;
         let report = |bytes: &Vec<u8>| {
             let mut reader = Reader::new(bytes);
             let member = Member::decode(&mut reader).ok()?;
@@ -184,7 +185,7 @@ impl State {
         let scales = LoadModel::new(map, &reports, &resting(&map.balancing, now_ms));
         let scales = scales.map_err(|node| {
             let name = map.node(node).map_or("a node", |record| record.name.as_str());
-            format!("{name} does not tell its load, or one that cannot be")
+            format!("the load report of {name} is missing or implausible")
         })?;
         let waits_ms = |cause| waits_ms(&map.balancing, cause, (scales.top(), now_ms));
         // Prefer a cause that the leader would act on now over one that is in backoff.
@@ -220,12 +221,12 @@ impl State {
         if !tuning.is_on {
             "The balancer is paused.".to_owned()
         } else if is_measuring {
-            "Slots were moved a moment ago, and are measured anew before more is decided."
+            "Slots were moved recently. Their load is measured again before the next decision."
                 .to_owned()
         } else if !seen.is_due && !seen.scales.is_busy() {
-            "No node is busy enough for load to matter.".to_owned()
+            "No node is busy enough to need load balancing.".to_owned()
         } else if !seen.is_due {
-            format!("Slots are moved when a node has {from:.2} times its share or more.")
+            format!("Slots are moved when a node reaches {from:.2} times its share.")
         } else if seen.decision.chosen.means == Means::Nothing {
             let key = match seen.decision.heaviest {
                 Some(slot) => self.hottest_key(slot).await,
@@ -235,11 +236,12 @@ impl State {
         } else if seen.waits_ms > 0 {
             let left = seen.waits_ms.div_ceil(1000);
             format!(
-                "What was done about it of late has hardly helped: it is tried again in {left} s, or when it gets worse."
+                "Recent moves had little effect: the balancer retries in {left} s, or sooner if \
+                 the imbalance grows."
             )
         } else {
             let hold = tuning.hold_s;
-            format!("Slots are moved once that has lasted {hold} s.")
+            format!("Slots are moved once the imbalance has lasted {hold} s.")
         }
     }
 
@@ -249,7 +251,7 @@ impl State {
         let mut rows = told.chunks_exact(6);
         let key = rows.find_map(|row| (Slot::of_key(&row[3]) == slot).then(|| &row[3]));
         key.map_or_else(String::new, |key| {
-            format!(" The key that is asked for most in it is {}.", key.escape_ascii())
+            format!(" Its most requested key is {}.", key.escape_ascii())
         })
     }
 
@@ -269,7 +271,7 @@ impl State {
         }
         let slot = query.strip_prefix("slot=").and_then(|number| Slot::new(number.parse().ok()?));
         let Some(slot) = slot else {
-            let detail = "say node=NAME of a node of this cluster, or slot=NUMBER from 0 to 16383";
+            let detail = "specify node=NAME for a node of this cluster, or slot=NUMBER from 0 to 16383";
             return self.problem(400, "bad-parameter", detail);
         };
         let level = seen.scales.level_of(slot);
@@ -286,7 +288,8 @@ impl State {
         let moved = last.map(|last| format!("decision {}: {}", last.number, words(map, last)));
         let moved = moved.unwrap_or_else(|| reason(map, slot, &natural(map, slot)));
         let why = format!(
-            "Slot {} is on {}, and its requests are {:.3} of a node's share. Why it is there: {moved}",
+            "Slot {} is on {}, and its load is {:.3} of a node's share. Reason for its placement: \
+             {moved}",
             slot.number(),
             primary.as_deref().unwrap_or("no node"),
             level_number(level),

@@ -103,13 +103,13 @@ impl One {
         authorization: Option<&HeaderValue>,
     ) -> Result<(Vec<u8>, Vec<u8>), &'static str> {
         let key = bytes_of(self.key.as_deref(), self.key_b64.as_deref())
-            .ok_or("an operation has a key, or a key_b64 in base64")?;
+            .ok_or("an operation requires exactly one of key and key_b64 (base64)")?;
         let takes_value = matches!(self.op, Op::Put | Op::Append | Op::Prepend);
         let body = if takes_value {
             bytes_of(self.value.as_deref(), self.value_b64.as_deref())
-                .ok_or("put, append and prepend have a value, or a value_b64 in base64")?
+                .ok_or("put, append and prepend require exactly one of value and value_b64 (base64)")?
         } else if self.value.is_some() || self.value_b64.is_some() {
-            return Err("only put, append and prepend have a value");
+            return Err("only put, append and prepend accept a value");
         } else {
             Vec::new()
         };
@@ -144,7 +144,7 @@ impl One {
             ("if-none-match", &self.if_none_match),
         ] {
             if let Some(value) = value {
-                HeaderValue::from_str(value).map_err(|_| "a field has no line breaks")?;
+                HeaderValue::from_str(value).map_err(|_| "header values must not contain line breaks")?;
                 fields.push(format!("{name}: {value}\r\n"));
             }
         }
@@ -180,10 +180,10 @@ impl State {
         let batch = match serde_json::from_slice::<Batch>(&body.bytes) {
             Ok(batch) => batch,
             Err(error) if error.to_string().starts_with(TOO_MANY) => {
-                return self.problem(413, "batch-too-large", "a batch has at most 1000 operations");
+                return self.problem(413, "batch-too-large", "a batch may contain at most 1000 operations");
             }
             Err(error) => {
-                let detail = format!("{}; /openapi.json says what a batch is", plain_text(&error));
+                let detail = format!("{}; see /openapi.json for the batch format", plain_text(&error));
                 return self.problem(400, "bad-batch", &detail);
             }
         };
@@ -193,7 +193,8 @@ impl State {
                 tokio::task::yield_now().await;
             }
             let result = if one.op == Op::Get && answered >= BATCH_LEN_MAX {
-                let detail = "the values of this batch have 16 MiB already: read this key apart";
+                let detail = "the values in this response already total 16 MiB: read this key in a \
+                     separate request";
                 self.refused_one(413, "answer-too-large", detail)
             } else {
                 match one.request(parts.headers.get(AUTHORIZATION)) {
@@ -208,7 +209,7 @@ impl State {
 
     async fn execute_one(&self, head: &[u8], body: &[u8], answered: &mut usize) -> Value {
         let Some(reply) = self.serve_plain(head, body).await else {
-            return self.refused_one(500, "internal", "the answer could not be read");
+            return self.refused_one(500, "internal", "failed to parse the internal response");
         };
         let (parts, body) = reply.into_parts();
         let body = body.collect().await.unwrap_or_else(|never| match never {}).to_bytes();

@@ -39,7 +39,7 @@ impl State {
     pub(crate) async fn cluster(&self, parts: &Parts) -> Reply {
         let Some(asked) = Asked::parse(long_uri::query(parts)) else {
             let detail =
-                "the cluster knows slots=false, packed=true, and after=INDEX with wait=30s";
+                "supported parameters: slots=false, packed=true, and after=INDEX with wait=30s";
             return self.problem(400, "bad-parameter", detail);
         };
         if let Some(after) = asked.after {
@@ -102,16 +102,17 @@ impl State {
         let Some(view) = board.view() else { return self.no_member() };
         if board.keepers().is_led {
             let detail =
-                "most voters of this cluster are there, and decide: nothing is to be forced";
+                "the cluster has a quorum and a leader: a forced takeover is not needed";
             return self.problem(409, "has-leader", detail);
         }
         let id = format!("{:032x}", view.map.cluster.0);
         let query = long_uri::query(parts);
         if !query.split('&').any(|pair| pair.strip_prefix("confirm=") == Some(&id)) {
             let detail = format!(
-                "this node would decide alone for its cluster. What was acknowledged and is not on the nodes that it reaches is \
-                 lost, and if others are only out of reach, and go on, there are two clusters until they meet again, when theirs is \
-                 dropped: stop them first. To do it, say confirm={id}"
+                "this node would become the sole voter of its cluster. Acknowledged writes that \
+                 are not on a reachable node will be lost. If the other nodes are only \
+                 unreachable and keep running, there will be two clusters until they reconnect, \
+                 and theirs is then discarded: stop them first. To proceed, pass confirm={id}"
             );
             return self.problem(409, "not-confirmed", &detail);
         }
@@ -132,8 +133,8 @@ impl State {
     }
 
     pub(crate) fn undecided(&self) -> Reply {
-        let detail = "the cluster has not decided on it in time and still may: most of its voters must be running; look at \
-            GET /v1/cluster, and ask again";
+        let detail = "timed out waiting for the cluster to commit the change, which may still take effect: \
+             a quorum of voters must be running; check GET /v1/cluster and retry";
         self.problem(503, "undecided", detail)
     }
 
@@ -162,7 +163,7 @@ impl State {
     }
 
     pub(crate) fn no_member(&self) -> Reply {
-        self.problem(503, "joining", "this node is no member of a cluster yet: try again soon")
+        self.problem(503, "joining", "this node has not joined a cluster yet: retry shortly")
     }
 }
 
@@ -292,7 +293,7 @@ fn packed(map: &Map) -> Value {
         let owners = std::iter::once(primary.map(|member| member.node.0))
             .chain(backups.map(|member| Some(member.node.0)))
             .collect::<Vec<_>>();
-        let next = u16::try_from(groups.len()).expect("there are fewer lists than slots");
+        let next = u16::try_from(groups.len()).expect("there are no more owner lists than slots");
         let number = *numbers.entry(owners).or_insert_with_key(|owners| {
             groups.push(owners.clone());
             next

@@ -12,8 +12,8 @@ use super::move_progress::Phase;
 /// Warning for declaring a node dead while `auto_reset` is off. In that mode no lease stops a node
 /// from serving the slots that only it holds
 /// ([`ringhold_cluster::map::view::View::has_meta_lease`]).
-const MAY_BE_ALIVE: &str = "auto_reset is off: if the node is only cut off, it goes on serving the slots that only it has, \
-    and what its clients write there is lost: make sure that its process has ended";
+const MAY_BE_ALIVE: &str = "auto_reset is off: if the node is only partitioned, it keeps serving the slots that only it \
+     holds, and writes to them will be lost: make sure that its process has stopped";
 
 /// A change to the cluster map and its consequences.
 pub(crate) struct Change {
@@ -40,7 +40,8 @@ impl Change {
         if missing(&after) > if self.kind == "remove" { 0 } else { missing(before) } {
             let (copies, wanted) = (after.takers(), after.settings.replicas);
             warnings.push(format!(
-                "slots will have {copies} of {wanted} copies, since no more nodes take data: add a node, or lower replicas"
+                "slots will have only {copies} of {wanted} replicas because there are too few \
+                 data nodes: add a node or lower replicas"
             ));
         }
         let is_dead = matches!(self.first.first(), Some(Command::DeclareDead { .. }));
@@ -67,26 +68,28 @@ impl Change {
         let takes_last_away = |command: &Command| matches!(command, Command::SetNode { node, state: NodeState::Standby, .. } if !has_others(map, *node));
         match (self.first.first(), &self.last) {
             (None, _) => {
-                Some("the cluster moves these slots by itself: the operation only follows that")
+                Some("the cluster moves these slots automatically: the operation only tracks \
+                     progress")
             }
             (Some(Command::DeclareDead { .. }), _) => {
-                Some("the node is declared dead: if it is started again, it joins as a new node")
+                Some("the node has been declared dead: if restarted, it joins as a new node")
             }
             _ if back.is_empty() => {
-                Some("an earlier request has made this change: ask for the opposite one")
+                Some("an earlier request made this change: request the opposite change instead")
             }
             // A leaving node exits as soon as it holds no slots, without waiting for confirmation.
             (_, Some(Command::DeclareDead { member, .. }))
                 if phase != Phase::Copying || !map.is_alive(*member) =>
             {
                 Some(
-                    "others have taken the node's place and its process ends: start it again to have it back",
+                    "other nodes have taken over the node's slots and its process is exiting: \
+                     restart it to add it back",
                 )
             }
             _ if phase == Phase::Ending => {
-                Some("all slots have moved: ask for the opposite change")
+                Some("all slots have moved: request the opposite change instead")
             }
-            _ if back.iter().any(takes_last_away) => Some("no other node takes data any more"),
+            _ if back.iter().any(takes_last_away) => Some("no other data node remains"),
             _ => None,
         }
     }
@@ -99,7 +102,7 @@ pub(crate) fn has_others(map: &Map, node: NodeId) -> bool {
 
 /// Returns the command that restores the state of `before` after `command`, or `None` if there is
 /// none.
-#[expect(clippy::wildcard_enum_match_arm, reason = "the others are final, or no operator's")]
+#[expect(clippy::wildcard_enum_match_arm, reason = "other commands are irreversible or not issued by operators")]
 fn opposite(command: &Command, before: &Map) -> Option<Command> {
     Some(match *command {
         Command::SetNode { node, state: wanted, .. } => {

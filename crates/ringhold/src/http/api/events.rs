@@ -25,7 +25,7 @@ impl State {
         let after = last.map(|id| id.to_str().ok().and_then(|id| id.parse().ok()));
         let after: Option<u64> = match after {
             Some(None) => {
-                let detail = "Last-Event-ID is the id of the last event that was read, a number";
+                let detail = "Last-Event-ID must be a number: the id of the last event received";
                 return self.problem(400, "bad-event-id", detail);
             }
             Some(after) => after,

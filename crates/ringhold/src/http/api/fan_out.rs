@@ -63,7 +63,7 @@ impl State {
         let find = |all: Vec<Value>| all.into_iter().find(|operation| operation["id"] == id);
         let Some(all) = self.told_operations("").await else {
             let detail =
-                format!("node {name} began it, and one of the nodes does not answer: ask again");
+                format!("the operation belongs to node {name}, and a node did not respond: retry");
             return Some(self.problem(503, "not-told", &detail));
         };
         let operation = find(all)?;

@@ -16,7 +16,8 @@ impl State {
             query => match query.strip_prefix("since=").and_then(|text| text.parse().ok()) {
                 Some(since) => Some(since),
                 None => {
-                    let detail = "changes know since=, with what the answer before was named";
+                    let detail = "the only supported parameter is since=, with the id from the previous \
+                         response";
                     return self.problem(400, "bad-parameter", detail);
                 }
             },

@@ -58,7 +58,7 @@ impl State {
                 self.or_internal(served)
             }
             Err(error) => {
-                let detail = "the body is over this node's limit for values (--max-value)";
+                let detail = "the body exceeds this node's value size limit (--max-value)";
                 return self.not_gathered(error, "value-too-large", detail);
             }
         };
@@ -76,7 +76,7 @@ impl State {
     }
 
     fn or_internal(&self, served: Option<Reply>) -> Reply {
-        served.unwrap_or_else(|| self.problem(500, "internal", "the answer could not be read"))
+        served.unwrap_or_else(|| self.problem(500, "internal", "failed to parse the internal response"))
     }
 
     /// Retries each time the key's fill lease ends, until the status is no longer 202 or `wait` has
@@ -131,11 +131,11 @@ impl State {
             return self.problem(
                 400,
                 "bad-parameter",
-                "a list knows prefix=, cursor= and limit=1..1000",
+                "supported parameters: prefix=, cursor= and limit=1..1000",
             );
         };
         let Some(from) = Place::of_cursor(asked.cursor) else {
-            return self.problem(400, "bad-cursor", "a cursor is the next of the page before");
+            return self.problem(400, "bad-cursor", "invalid cursor: pass the next field of the previous page");
         };
         if self.shared.shards.is_routed() {
             return match self.page_of_all(namespace, &asked).await {
@@ -165,12 +165,12 @@ impl State {
         let asked =
             Asked::parse(query).ok().filter(|asked| asked.is_all || !asked.prefix.is_empty());
         let Some(asked) = asked else {
-            return self.problem(400, "nothing-named", "say prefix=… or all=true");
+            return self.problem(400, "nothing-named", "specify prefix=… or all=true");
         };
         let (id, name) = namespace;
         let subject = Subject::Keys { namespace: name, prefix: asked.prefix.clone() };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
-            return self.problem(503, "too-many-operations", "wait for one of those that go on");
+            return self.problem(503, "too-many-operations", "too many running operations: wait for one to finish");
         };
         let task = if self.shared.shards.is_routed() {
             tokio::spawn(Arc::clone(self).clear_all(Arc::clone(&operation), (id, asked.prefix)))
@@ -284,7 +284,7 @@ fn delete_some(
                 Decision::Delete
             })
         });
-        debug_assert!(outcome.is_ok(), "deleting needs no room");
+        debug_assert!(outcome.is_ok(), "a deletion allocates no memory");
     }
     (next, deleted)
 }

@@ -50,39 +50,40 @@ macro_rules! families {
 }
 
 families! {
-    counter "requests" "Commands and requests of clients." |f| vec![
+    counter "requests" "RESP commands and HTTP requests from clients." |f| vec![
         ("{protocol=\"resp\"}", f.total(Counter::Commands)), ("{protocol=\"http\"}", f.total(Counter::Requests))];
-    counter "request_errors" "RESP commands answered with an error." |f| vec![("", f.total(Counter::Errors))];
-    counter "hits" "Keys that reads found." |f| vec![("", f.total(Counter::Hits))];
-    counter "misses" "Keys that reads did not find." |f| vec![("", f.total(Counter::Misses))];
-    counter "borrowed_reads" "Reads of hot keys of other nodes, answered here." |f| vec![("", f.total(Counter::Borrowed))];
-    counter "removed_entries" "Entries that left on their own." |f| vec![
+    counter "request_errors" "RESP commands that returned an error." |f| vec![("", f.total(Counter::Errors))];
+    counter "hits" "Key lookups that found the key." |f| vec![("", f.total(Counter::Hits))];
+    counter "misses" "Key lookups that did not find the key." |f| vec![("", f.total(Counter::Misses))];
+    counter "borrowed_reads" "Reads of other nodes' hot keys served locally under a lease." |f| vec![("", f.total(Counter::Borrowed))];
+    counter "removed_entries" "Entries removed by expiry or eviction." |f| vec![
         ("{cause=\"expired\"}", f.removed.expired), ("{cause=\"evicted\"}", f.removed.evicted)];
     counter "received_bytes" "Bytes received from clients." |f| vec![("", f.total(Counter::BytesIn))];
     counter "sent_bytes" "Bytes sent to clients." |f| vec![("", f.total(Counter::BytesOut))];
-    counter "accepted_connections" "Connections let in." |f| vec![("", f.total(Counter::Connections))];
-    counter "rejected_connections" "Connections over the limit." |f| vec![("", f.total(Counter::ConnectionsRejected))];
+    counter "accepted_connections" "Connections accepted." |f| vec![("", f.total(Counter::Connections))];
+    counter "rejected_connections" "Connections rejected because of the connection limit." |f| vec![("", f.total(Counter::ConnectionsRejected))];
     gauge "connections" "Open connections." |f| vec![("", f.node.connections() as u64)];
-    gauge "entries" "Entries, expired ones that are not reclaimed yet included." |f| vec![("", f.entries)];
-    gauge "item_bytes" "Bytes of keys, values and their headers." |f| vec![("", f.item_bytes)];
-    gauge "memory_used_bytes" "Memory accounted to entries." |f| vec![("", f.node.budget.used())];
-    gauge "memory_limit_bytes" "The most memory for entries." |f| vec![("", f.node.budget.limit())];
+    gauge "entries" "Stored entries, including expired ones not yet reclaimed." |f| vec![("", f.entries)];
+    gauge "item_bytes" "Size of keys, values and their headers." |f| vec![("", f.item_bytes)];
+    gauge "memory_used_bytes" "Memory used by entries." |f| vec![("", f.node.budget.used())];
+    gauge "memory_limit_bytes" "Memory limit for entries." |f| vec![("", f.node.budget.limit())];
     gauge "resident_bytes" "Resident memory of the process." |f| vec![("", f.node.process.rss_bytes.load(Relaxed))];
-    counter "cpu_seconds" "Processor time of the process." |f| vec![
+    counter "cpu_seconds" "CPU time of the process." |f| vec![
         ("{mode=\"user\"}", f.node.process.cpu_user_us.load(Relaxed)),
         ("{mode=\"system\"}", f.node.process.cpu_system_us.load(Relaxed))];
-    gauge "uptime_seconds" "Time since the start." |f| vec![("", f.node.uptime(f.now).as_secs())];
-    gauge "shards" "Shards of the engine." |f| vec![("", f.shards as u64)];
-    gauge "cluster_nodes" "Nodes of the cluster; dead are those that did not leave in order." |f| f.of_nodes();
-    gauge "cluster_degraded_slots" "Slots with fewer copies than they should have." |f| f.of_slots(|slots| slots.degraded as u64);
-    counter "cluster_slot_resets" "Slots that lost all copies and began anew, empty." |f| f.of_slots(|slots| slots.resets);
-    gauge "cluster_missing_voters" "Dead nodes among those that decide; only these nodes tell." |f|
+    gauge "uptime_seconds" "Time since the node started." |f| vec![("", f.node.uptime(f.now).as_secs())];
+    gauge "shards" "Shards of the storage engine." |f| vec![("", f.shards as u64)];
+    gauge "cluster_nodes" "Cluster nodes by state. Dead nodes are those that did not leave gracefully." |f| f.of_nodes();
+    gauge "cluster_degraded_slots" "Slots with fewer replicas than configured." |f| f.of_slots(|slots| slots.degraded as u64);
+    counter "cluster_slot_resets" "Slots that lost all replicas and were reset to empty." |f| f.of_slots(|slots| slots.resets);
+    gauge "cluster_missing_voters" "Voters that are dead. Reported only by voters." |f|
         f.missing_voters.iter().map(|count| ("", *count as u64)).collect();
-    gauge "cluster_undeclared_nodes" "Silent nodes whose death is left to an operator; only the metadata leader counts them." |f|
+    gauge "cluster_undeclared_nodes" "Unresponsive nodes that an operator must declare dead. Counted only by the metadata \
+         leader." |f|
         vec![("", f.undeclared as u64)];
-    gauge "cluster_cut_links" "Nodes that this one reaches only through a third." |f| vec![("", f.cut_links as u64)];
-    counter "voided_copies" "Copies of slots that failed a check and were given up." |f| vec![("", f.voided_copies)];
-    counter "peer_violations" "Messages of other nodes that broke a rule of the protocol." |f| vec![("", f.violations)];
+    gauge "cluster_cut_links" "Nodes that this node reaches only through a relay." |f| vec![("", f.cut_links as u64)];
+    counter "voided_copies" "Slot replicas discarded after failing a consistency check." |f| vec![("", f.voided_copies)];
+    counter "peer_violations" "Peer messages that violated the protocol." |f| vec![("", f.violations)];
 }
 
 impl Figures<'_> {
@@ -143,7 +144,7 @@ pub(crate) fn text(shared: &Shared, now: Now) -> String {
                 writeln!(text, "{value}")
             });
         }
-        debug_assert!(written.is_ok(), "a string takes everything");
+        debug_assert!(written.is_ok(), "writing to a String cannot fail");
     }
     text.push_str("# EOF\n");
     text

@@ -94,7 +94,7 @@ impl State {
     }
 
     pub(crate) fn no_such_namespace(&self) -> Reply {
-        let detail = "no namespace has this name: PUT /v1/ns/{name} makes one";
+        let detail = "namespace not found: create it with PUT /v1/ns/{name}";
         self.problem(404, "no-such-namespace", detail)
     }
 
@@ -108,8 +108,9 @@ impl State {
         let sent: Sent = match serde_json::from_slice(text) {
             Ok(sent) => sent,
             Err(_) => {
-                let detail = "a namespace is {\\\"quota\\\":\\\"64MiB\\\",\\\"default_ttl\\\":\\\"5m\\\",\\\"eviction\\\":true,\\\"ack\\\":\\\"strict\\\"}, \
-                    each of them optional";
+                let detail = "expected a body like \
+                     {\\\"quota\\\":\\\"64MiB\\\",\\\"default_ttl\\\":\\\"5m\\\",\\\"eviction\\\":true,\\\"ack\\\":\\\"strict\\\"}; \
+                     all fields are optional";
                 return self.problem(400, "bad-namespace", detail);
             }
         };
@@ -218,7 +219,8 @@ impl State {
                 let min = node.geometry.quota_min();
                 let Some(bytes) = bytes.filter(|&bytes| bytes >= min) else {
                     let detail = format!(
-                        "quota is a number of bytes or 64MiB, at least {min} bytes on this node"
+                        "quota must be a number of bytes or a size such as 64MiB, and at least \
+                         {min} bytes on this node"
                     );
                     return Err(Box::new(self.problem(400, "bad-quota", &detail)));
                 };
@@ -231,7 +233,8 @@ impl State {
                 let text = ttl.as_str().map_or_else(|| ttl.to_string(), str::to_owned);
                 let ttl = duration(text.as_bytes());
                 let Some(ttl) = ttl.filter(|ttl| !ttl.is_zero() && *ttl <= TTL_MAX) else {
-                    let detail = "default_ttl is 250ms, 30s, 5m, 2h or 7d, or a number of seconds, from 1ms to ten years";
+                    let detail = "default_ttl must be a duration (250ms, 30s, 5m, 2h, 7d) or a number of \
+                         seconds, from 1ms to ten years";
                     return Err(Box::new(self.problem(400, "bad-ttl", detail)));
                 };
                 Some(ttl)
@@ -251,18 +254,19 @@ impl State {
             NamespaceError::BadName => self.problem(
                 400,
                 "bad-name",
-                "a namespace's name has 1 to 64 lower-case letters, digits, -, _ and .",
+                "a namespace name must be 1 to 64 characters from a-z, 0-9, -, _ and .",
             ),
             NamespaceError::TooMany | NamespaceError::NoNumber => self.problem(
                 409,
                 "too-many-namespaces",
-                "a node has at most 64 namespaces, the 16 databases included: delete one first",
+                "the limit of 64 namespaces, including the 16 databases, is reached: delete one \
+                 first",
             ),
             NamespaceError::Missing => self.no_such_namespace(),
             NamespaceError::Database => self.problem(
                 409,
                 "is-a-database",
-                "a database always exists; DELETE /v1/ns/{name}/keys?all=true empties it",
+                "a database cannot be deleted: empty it with DELETE /v1/ns/{name}/keys?all=true",
             ),
         }
     }
@@ -270,13 +274,13 @@ impl State {
     fn no_room(&self, error: UpdateError) -> Reply {
         match error {
             UpdateError::Full { retry: false } | UpdateError::TooManySpaces { .. } => {
-                self.problem(507, "no-room", "there is no room for the namespace's tables")
+                self.problem(507, "no-room", "out of memory for the namespace's tables")
             }
             UpdateError::Full { retry: true }
             | UpdateError::NeedRoom { .. }
             | UpdateError::TooLarge { .. }
             | UpdateError::KeyTooLong { .. } => {
-                self.problem(503, "no-room-now", "there is no room at the moment, try again")
+                self.problem(503, "no-room-now", "temporarily out of memory: retry")
             }
         }
     }

@@ -125,7 +125,8 @@ impl State {
                 && record.announced.peer.0.iter().any(|peer| **peer == *new.peer)
         };
         let Some((node, record)) = view.map.nodes().find(|(_, record)| is_it(record)) else {
-            let detail = "no running node of this cluster has this address for other nodes: start it with --standby --join";
+            let detail = "no running node of this cluster has this peer address: start it with --standby \
+                 --join";
             return self.problem(404, "no-such-node", detail);
         };
         let weight = match new.weight.map(Weight::from_f64) {
@@ -178,7 +179,7 @@ impl State {
     /// gives the same result.
     async fn remove_node(self: &Arc<Self>, id: &str, parts: &Parts) -> Reply {
         let Some((is_dead, is_forced)) = removal(long_uri::query(parts)) else {
-            let detail = "a removal knows mode=drain, mode=dead and force=true";
+            let detail = "supported parameters: mode=drain, mode=dead and force=true";
             return self.problem(400, "bad-parameter", detail);
         };
         let Some(view) = self.shared.board.view() else { return self.no_member() };
@@ -192,7 +193,8 @@ impl State {
             let lost = if record.is_alive { lost_with(&view.map, member) } else { 0 };
             if lost > 0 && !is_forced {
                 let detail = format!(
-                    "{} has the only copy of {lost} slots, whose keys would be lost: drain it, or say force=true",
+                    "{} holds the only replica of {lost} slots, whose keys would be lost: drain \
+                     it, or pass force=true",
                     record.name
                 );
                 return self.problem(409, "last-copy", &detail);
@@ -206,7 +208,7 @@ impl State {
         }
         if !record.is_alive {
             let detail = format!(
-                "{} is dead and has nothing to hand over: if it will not return, say mode=dead",
+                "{} is dead and cannot be drained: if it will not return, pass mode=dead",
                 record.name
             );
             return self.problem(409, "node-dead", &detail);
@@ -220,7 +222,7 @@ impl State {
 
     /// Changes cluster-wide settings.
     async fn change_cluster(self: &Arc<Self>, parts: &Parts, body: Upload) -> Reply {
-        let example = r#"{\"replicas\":3}; it also knows min_insync, voters, transfer_rate, memory, auto_reset and ack"#;
+        let example = r#"{\"replicas\":3}; other fields: min_insync, voters, transfer_rate, memory, auto_reset and ack"#;
         let change: ClusterChange = match self.sent(parts, body, example).await {
             Ok(change) => change,
             Err(reply) => return *reply,
@@ -236,8 +238,9 @@ impl State {
         };
         let is_too_little = |memory| (1..MEMORY_MIN).contains(&memory);
         if !settings.is_valid() || change.memory.is_some_and(is_too_little) {
-            let detail = "replicas is 1 to 8, min_insync 1 to replicas, voters 1, 3, 5 or 0 for as many as fit, \
-                transfer_rate some bytes a second, memory at least 8 MiB, or 0 for a part of each machine's";
+            let detail = "replicas must be 1 to 8, min_insync 1 to replicas, voters 1, 3, 5 or 0 \
+                 (automatic), transfer_rate above 0 bytes per second, and memory at least 8 MiB \
+                 or 0 (a fraction of each machine's memory)";
             return self.problem(400, "bad-setting", detail);
         }
         let ack = change.ack.map(|ack| Command::SetAck { ack: ack.into() });
@@ -254,7 +257,7 @@ impl State {
         let (node, warnings) = (change.node.clone(), change.warnings(&view.map));
         let subject = Subject::Slots { kind: change.kind, node, lost: change.lost, warnings };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
-            return self.problem(503, "too-many-operations", "wait for one of those that go on");
+            return self.problem(503, "too-many-operations", "too many running operations: wait for one to finish");
         };
         let task =
             tokio::spawn(Arc::clone(self).carry_through(change, back, Arc::clone(&operation)));
@@ -397,26 +400,26 @@ impl State {
     ) -> Result<T, Box<Reply>> {
         let body = self.json_body(parts, body, BODY_LEN_MAX).await.map_err(Box::new)?;
         serde_json::from_slice(&body.bytes)
-            .map_err(|_| Box::new(self.problem(400, "bad-body", &format!("send {example}"))))
+            .map_err(|_| Box::new(self.problem(400, "bad-body", &format!("expected a body like {example}"))))
     }
 
     fn no_such_node(&self) -> Reply {
         let detail =
-            "no living node of this cluster has this number or name: GET /v1/cluster lists them";
+            "no live node of this cluster has this id or name: GET /v1/cluster lists the nodes";
         self.problem(404, "no-such-node", detail)
     }
 
     fn last_node(&self) -> Reply {
-        let detail = "no other node takes data, and every key would be lost: add one first";
+        let detail = "this is the last data node, so all keys would be lost: add another node first";
         self.problem(409, "last-node", detail)
     }
 
     fn bad_weight(&self) -> Reply {
-        self.problem(400, "bad-weight", "a weight is a number from 0.01 to 100")
+        self.problem(400, "bad-weight", "weight must be a number from 0.01 to 100")
     }
 
     fn bad_zone(&self) -> Reply {
-        let detail = format!("the name of a zone has at most {ZONE_LEN_MAX} bytes");
+        let detail = format!("a zone name must be at most {ZONE_LEN_MAX} bytes");
         self.problem(400, "bad-zone", &detail)
     }
 }

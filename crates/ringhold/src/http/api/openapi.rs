@@ -24,7 +24,7 @@ pub(crate) fn text() -> String {
             "title": "Ringhold",
             "version": env!("CARGO_PKG_VERSION"),
             "license": { "name": "Apache-2.0 OR MIT", "identifier": "Apache-2.0 OR MIT" },
-            "description": "A distributed in-memory cache. Any node answers any key.",
+            "description": "A distributed in-memory cache. Any node can serve any key.",
         },
         "servers": [{ "url": "/" }],
         "security": [{}, { "password": [] }],
@@ -49,7 +49,7 @@ fn operation(route: &Route) -> Value {
     for status in [400, 401, 403, 408].iter().chain(route.problems) {
         let schema = json!({ "$ref": "#/components/schemas/Problem" });
         let content = json!({ "application/problem+json": { "schema": schema } });
-        let answer = json!({ "description": "a problem", "content": content });
+        let answer = json!({ "description": "an error, as problem details", "content": content });
         answers.entry(status.to_string()).or_insert(answer);
     }
     let mut operation = json!({
@@ -268,9 +268,10 @@ fn operations() -> Map<String, Value> {
                 "state": { "enum": ["running", "done", "cancelled"] },
                 "warnings": {
                     "type": "array", "items": text,
-                    "description": "what a change risks: fewer copies than replicas afterwards, or that a node removed as dead goes on serving while auto_reset is off",
+                    "description": "risks of the change: slots end up with fewer replicas than configured, \
+                         or a node removed as dead keeps serving while auto_reset is off",
                 },
-                "cannot_cancel": { "type": ["string", "null"], "description": "why it cannot be taken back any more" },
+                "cannot_cancel": { "type": ["string", "null"], "description": "the reason why the operation can no longer be canceled" },
                 "slots_done": count, "slots_total": count, "deleted": count,
                 "started_ms": count, "elapsed_ms": count,
                 "remaining_ms": known, "bytes_done": known, "bytes_total": known, "bytes_per_s": known,
@@ -310,7 +311,7 @@ fn cluster() -> Map<String, Value> {
             "properties": {
                 "id": count, "name": text, "incarnation": count, "alive": { "type": "boolean" },
                 "state": { "enum": ["standby", "active", "draining", "witness", "removed"] }, "weight": { "type": "number" }, "zone": text,
-                "memory_bytes": { "type": "integer", "minimum": 0, "description": "what entries could take when the node was started" }, "peer": texts, "http": texts, "resp": texts, "resp_cluster": texts, "primaries": count, "copies": count,
+                "memory_bytes": { "type": "integer", "minimum": 0, "description": "the node's memory limit for entries at startup" }, "peer": texts, "http": texts, "resp": texts, "resp_cluster": texts, "primaries": count, "copies": count,
             },
         },
         "SlotRange": {

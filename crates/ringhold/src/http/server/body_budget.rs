@@ -131,7 +131,7 @@ mod tests {
 
     fn run(test: impl Future<Output = ()>) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        runtime.expect("it starts").block_on(test);
+        runtime.expect("the runtime starts").block_on(test);
     }
 
     /// Returns whether all permits have been returned.
@@ -150,7 +150,7 @@ mod tests {
             // The budget is exhausted, but one body gets the exemption.
             assert_eq!(one.grow(1024 * UNIT, SOON).await, Ok(()));
             assert_eq!(other.grow(600 * UNIT, SOON).await, Err(GatherError::Crowded));
-            assert_eq!(third.grow(BEGINNING_LEN, SOON).await, Ok(()), "it is short");
+            assert_eq!(third.grow(BEGINNING_LEN, SOON).await, Ok(()), "a short body fits the prefix pool");
             drop(one);
             assert_eq!(other.grow(600 * UNIT, SOON).await, Ok(()));
             drop((other, third));
@@ -164,7 +164,7 @@ mod tests {
             let shares = Shares::new(1 << 20);
             let (mut one, mut slow, mut third) = (shares.share(), shares.share(), shares.share());
             assert_eq!(one.grow(800 * UNIT, SOON).await, Ok(()));
-            assert_eq!(slow.grow(800 * UNIT, SOON).await, Ok(()), "it is exempt");
+            assert_eq!(slow.grow(800 * UNIT, SOON).await, Ok(()), "the body is exempt");
             {
                 let mut waiting = pin!(third.grow(700 * UNIT, LATE));
                 let is_waiting =

@@ -61,7 +61,7 @@ impl Heads {
             return Err(Refusal {
                 status: 400,
                 code: "malformed-request",
-                detail: "this is no valid HTTP/1.1 request",
+                detail: "malformed HTTP/1.1 request",
                 is_head: false,
                 allow: None,
                 used: None,
@@ -251,7 +251,7 @@ mod tests {
             for piece in all.as_bytes().chunks(cut) {
                 waiting.extend_from_slice(piece);
                 while !waiting.is_empty() {
-                    if !heads.is_in_message() && !heads.judge(&waiting).expect("they are sound") {
+                    if !heads.is_in_message() && !heads.judge(&waiting).expect("the heads are valid") {
                         break;
                     }
                     let len = heads.pass(&waiting);
@@ -290,7 +290,7 @@ mod tests {
         {
             let bytes = format!("{head}{chunks}GET / HTTP/1.1\r\n\r\n");
             let mut heads = Heads::new();
-            assert!(heads.judge(bytes.as_bytes()).expect("it is sound"));
+            assert!(heads.judge(bytes.as_bytes()).expect("the head is valid"));
             assert_eq!(heads.pass(bytes.as_bytes()), head.len() + chunks.len(), "{chunks}");
             assert!(!heads.is_in_message());
         }
@@ -304,7 +304,7 @@ mod tests {
         {
             let bytes = format!("{head}{chunks}GET / HTTP/1.1\r\n\r\n");
             let mut heads = Heads::new();
-            assert!(heads.judge(bytes.as_bytes()).expect("it is sound"));
+            assert!(heads.judge(bytes.as_bytes()).expect("the head is valid"));
             assert_eq!(heads.pass(bytes.as_bytes()), bytes.len(), "{chunks}");
         }
     }

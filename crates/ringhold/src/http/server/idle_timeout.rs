@@ -365,24 +365,24 @@ mod tests {
         let (never, minute) = (None, Some(Duration::from_secs(60)));
         let two_secs = Duration::from_secs(2);
         let one = Activity::new(b"GET /");
-        assert_eq!(one.left(100_000_000, STALL, never), LOOK_PERIOD, "nothing was asked of it");
+        assert_eq!(one.left(100_000_000, STALL, never), LOOK_PERIOD, "no idle timeout is set");
         assert_eq!(one.left(60_000, STALL, minute), Duration::ZERO);
         one.received(100_000);
         one.received(128_000);
-        assert_eq!(one.left(128_000, STALL, never), two_secs, "a head that comes byte by byte");
+        assert_eq!(one.left(128_000, STALL, never), two_secs, "the head arrives byte by byte");
         assert_eq!(one.left(130_000, STALL, never), Duration::ZERO);
         one.begun(130_000);
-        assert_eq!(one.left(500_000, STALL, minute), LOOK_PERIOD, "it is worked on");
+        assert_eq!(one.left(500_000, STALL, minute), LOOK_PERIOD, "the request is executing");
         one.ended(false, 500_000);
         assert_eq!(one.left(558_000, STALL, minute), two_secs);
         one.sent(true, 558_000);
-        assert_eq!(one.left(560_000, STALL, minute), LOOK_PERIOD, "its answer still goes");
+        assert_eq!(one.left(560_000, STALL, minute), LOOK_PERIOD, "the response is still being sent");
         let two = Activity::new(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         two.received(59_000);
         two.sent(false, 59_000);
-        assert_eq!(two.left(60_000, STALL, minute), Duration::ZERO, "a ping is no request");
+        assert_eq!(two.left(60_000, STALL, minute), Duration::ZERO, "a ping is not a request");
         two.sent(true, 60_000);
-        assert_eq!(two.left(118_000, STALL, minute), two_secs, "its answer still goes");
+        assert_eq!(two.left(118_000, STALL, minute), two_secs, "the response is still being sent");
         assert_eq!(two.left(60_000, STALL, never), LOOK_PERIOD);
     }
 
@@ -393,7 +393,7 @@ mod tests {
         let one = Activity::new(b"GET /");
         one.begun(0);
         one.offered(100_000);
-        assert_eq!(one.left(158_000, STALL, never), two_secs, "it was ready only then");
+        assert_eq!(one.left(158_000, STALL, never), two_secs, "the timeout starts when the response is ready");
         assert_eq!(one.left(128_000, STALL, half), two_secs);
         assert_eq!(one.left(130_000, STALL, half), Duration::ZERO);
         for secs in (120..4_000).step_by(20) {
@@ -406,13 +406,13 @@ mod tests {
         one.blocked(4_050_000);
         assert_eq!(one.left(4_058_000, STALL, never), two_secs);
         one.sent(true, 4_058_000);
-        assert_eq!(one.left(9_000_000, STALL, never), LOOK_PERIOD, "all of it was taken");
+        assert_eq!(one.left(9_000_000, STALL, never), LOOK_PERIOD, "the whole response was read");
     }
 
     #[test]
     fn frames_of_answers_are_found_however_they_are_cut() {
         let frame = |kind: u8, payload: &[u8]| {
-            let len = u8::try_from(payload.len()).expect("a short one");
+            let len = u8::try_from(payload.len()).expect("the payload is short");
             [&[0, 0, len, kind, 0, 0, 0, 0, 1], payload].concat()
         };
         // Each payload looks like the header of the other frame type.

@@ -140,19 +140,19 @@ impl State {
     /// the body is too long.
     pub(crate) fn not_gathered(&self, error: GatherError, code: &str, detail: &str) -> Reply {
         match error {
-            GatherError::Stopping => self.problem(503, "stopping", "the node stops"),
+            GatherError::Stopping => self.problem(503, "stopping", "the node is shutting down"),
             GatherError::Crowded => {
                 let Refusal { status, code, detail, .. } = crowded();
                 self.problem(status, code, detail)
             }
             GatherError::TooLong => self.problem(413, code, detail),
             GatherError::TooSlow => {
-                self.problem(408, "body-too-slow", "the body comes too slowly: send it at once")
+                self.problem(408, "body-too-slow", "timed out reading the body: send it without pauses")
             }
             GatherError::Broken => self.problem(
                 400,
                 "body-broken-off",
-                "the body broke off, or its chunks are malformed",
+                "the body is truncated or its chunks are malformed",
             ),
         }
     }
