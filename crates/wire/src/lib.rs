@@ -10,7 +10,7 @@
     deny(
         clippy::arithmetic_side_effects,
         clippy::indexing_slicing,
-        reason = "peers choose the bytes"
+        reason = "the input is untrusted"
     )
 )]
 

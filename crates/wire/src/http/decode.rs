@@ -58,7 +58,7 @@ impl Method {
 
 /// A decoded key request, without its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a field of the request, not a state")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent request options, not a state machine")]
 pub struct Request<'a> {
     /// The operation to perform.
     pub method: Method,
@@ -328,7 +328,7 @@ impl Decoder {
     }
 }
 
-const MALFORMED: Refusal = refusal(400, "malformed-request", "this is no valid HTTP/1.1 request");
+const MALFORMED: Refusal = refusal(400, "malformed-request", "malformed HTTP/1.1 request");
 
 /// Validates the complete lines of a head. An unfinished line is validated once it ends.
 #[cold]
@@ -340,7 +340,7 @@ fn check_lines(input: &[u8]) -> Result<(), Refusal> {
     match head.parse_with_uninit_headers(input.get(..len).unwrap_or_default(), &mut fields) {
         Ok(_) => Ok(()),
         Err(httparse::Error::TooManyHeaders) => {
-            Err(refusal(431, "too-many-fields", "send at most 64 header fields"))
+            Err(refusal(431, "too-many-fields", "too many header fields: the limit is 64"))
         }
         Err(_) => Err(MALFORMED),
     }
@@ -358,7 +358,7 @@ fn preface(input: &[u8]) -> Option<Result<(), Refusal>> {
         return None;
     }
     Some(if len == PREFACE.len() {
-        Err(for_control(refusal(505, "no-http-2", "speak HTTP/1.1")))
+        Err(for_control(refusal(505, "no-http-2", "use HTTP/1.1")))
     } else {
         Ok(())
     })
@@ -375,10 +375,10 @@ fn limit(input: &[u8]) -> (usize, Refusal) {
     let rest = input.get(breaks..).unwrap_or_default();
     let line_len_max = REQUEST_LINE_LEN_MAX.saturating_add(breaks);
     match memchr::memchr(b'\n', rest.get(..REQUEST_LINE_LEN_MAX).unwrap_or(rest)) {
-        None => (line_len_max, refusal(414, "uri-too-long", "a key has at most 65535 bytes")),
+        None => (line_len_max, refusal(414, "uri-too-long", "the request line is too long: a key may be at most 65535 bytes")),
         Some(end) => (
             breaks.saturating_add(end).saturating_add(FIELDS_LEN_MAX),
-            refusal(431, "fields-too-large", "send at most 16 KiB of header fields"),
+            refusal(431, "fields-too-large", "the header fields exceed the limit of 16 KiB"),
         ),
     }
 }
@@ -432,7 +432,7 @@ fn fields<'a>(
             6 if is("prefer") => request.is_wait_preferred |= prefers_wait(field.value).is_some(),
             4 if is("host") => match request.host.replace(field.value) {
                 None => {}
-                Some(_) => return Err(refusal(400, "duplicate-host", "send one Host field")),
+                Some(_) => return Err(refusal(400, "duplicate-host", "send only one Host header")),
             },
             6 if is("origin") => request.origin = Some(field.value),
             6 if is("expect") => {
@@ -440,7 +440,7 @@ fn fields<'a>(
                     return Err(refusal(
                         417,
                         "unknown-expectation",
-                        "the only expectation is 100-continue",
+                        "the only supported Expect value is 100-continue",
                     ));
                 }
                 request.is_continue_expected = true;
@@ -456,7 +456,7 @@ fn fields<'a>(
             14 if is("content-length") => {
                 let len = length_of(field.value)?;
                 if body_len.replace(len).is_some_and(|before| before != len) {
-                    return Err(refusal(400, "bad-content-length", "send one Content-Length"));
+                    return Err(refusal(400, "bad-content-length", "conflicting Content-Length headers: send only one"));
                 }
             }
             16 if is("content-encoding") => request.content_encoding = Some(field.value),
@@ -468,7 +468,7 @@ fn fields<'a>(
     // `close` overrides any other connection option (RFC 9112, 9.3).
     request.is_keep_alive &= !is_last;
     if request.host.is_none() && head.version == Some(1) {
-        return Err(refusal(400, "missing-host", "HTTP/1.1 requests have a Host field"));
+        return Err(refusal(400, "missing-host", "HTTP/1.1 requests require a Host header"));
     }
     match (coding, body_len) {
         (Some(_), Some(_)) => Err(refusal(
@@ -492,10 +492,11 @@ fn refusal_of_coding(coding: &[u8], version: Option<u8>) -> Refusal {
     let is_chunked = |coding: &[u8]| coding.eq_ignore_ascii_case(b"chunked");
     let is_framed = codings.next().is_some_and(is_chunked);
     if version == Some(0) || !is_framed || codings.clone().any(is_chunked) {
-        let detail = "the only Transfer-Encoding is chunked, once, of HTTP/1.1: without it the body has no known end";
+        let detail = "Transfer-Encoding requires HTTP/1.1 and must end in a single chunked: otherwise the \
+             body length is unknown";
         return refusal(400, "bad-transfer-encoding", detail);
     }
-    let detail = "the only Transfer-Encoding is chunked: send the body as it is";
+    let detail = "the only supported Transfer-Encoding is chunked: send the body without other codings";
     let refusal = refusal(501, "unknown-transfer-coding", detail);
     if codings.next().is_none() { for_control(refusal) } else { refusal }
 }
@@ -510,7 +511,7 @@ fn add_to_list<'a>(list: &mut Option<Cow<'a, [u8]>>, value: &'a [u8]) {
 
 fn length_of(value: &[u8]) -> Result<usize, Refusal> {
     let len = decimal(value).and_then(|len| usize::try_from(len).ok());
-    len.ok_or(refusal(400, "bad-content-length", "Content-Length is one decimal number"))
+    len.ok_or(refusal(400, "bad-content-length", "Content-Length must be a single decimal number"))
 }
 
 /// Returns whether a content type is that of HTML forms, which `curl --data` sends by default.

@@ -120,15 +120,15 @@ pub enum ResponseError {
 impl fmt::Display for ResponseError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NotHttp => "this is no response of HTTP/1.1",
-            Self::Malformed => "the head of the response is malformed",
-            Self::TooManyFields => "the response has more than 64 fields",
-            Self::HeadTooLong => "the head of the response has more than 64 KiB",
-            Self::BadLength => "the response's Content-Length is no length",
-            Self::TwoLengths => "the response has a Content-Length and a Transfer-Encoding",
-            Self::UnknownEncoding => "the response has an unknown Transfer-Encoding",
-            Self::BadChunk => "a chunk of the response is malformed",
-            Self::TrailersTooLong => "the response has more than 16 KiB of trailers",
+            Self::NotHttp => "not an HTTP/1.1 response",
+            Self::Malformed => "malformed response head",
+            Self::TooManyFields => "the response has more than 64 header fields",
+            Self::HeadTooLong => "the response head exceeds 64 KiB",
+            Self::BadLength => "invalid Content-Length in the response",
+            Self::TwoLengths => "the response has both Content-Length and Transfer-Encoding",
+            Self::UnknownEncoding => "unsupported Transfer-Encoding in the response",
+            Self::BadChunk => "malformed chunk in the response",
+            Self::TrailersTooLong => "the response trailers exceed 16 KiB",
         })
     }
 }

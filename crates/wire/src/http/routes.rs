@@ -228,19 +228,20 @@ const fn field(name: &'static str, about: &'static str) -> Parameter {
     Parameter { name, place: Place::Field, kind: Kind::Text, about }
 }
 
-const KEY: Parameter = path("key", "the key, percent-encoded; 1 to 65535 bytes decoded");
-const NAMESPACE: Parameter = path("ns", "the name of the namespace");
+const KEY: Parameter = path("key", "the percent-encoded key, 1 to 65535 bytes after decoding");
+const NAMESPACE: Parameter = path("ns", "the namespace name");
 const TTL: Parameter = query("ttl", Kind::Duration, "the time to live");
 const CONSISTENCY: Parameter = query(
     "consistency",
     Kind::Word(CONSISTENCIES),
-    "eventual: any node with an up-to-date copy may answer; the same as linearizable, the default, on a node alone",
+    "linearizable (default), or eventual: any node with an up-to-date replica may respond; both \
+     are the same on a standalone node",
 );
 const IF_MATCH: Parameter =
-    field("If-Match", "done only if the entry has one of these versions, * if it exists");
+    field("If-Match", "proceed only if the entry has one of these versions, or with * if it exists");
 const IF_NONE_MATCH: Parameter =
-    field("If-None-Match", "done only if the entry has none of these versions, * if it is missing");
-const PREFIX: Parameter = query("prefix", Kind::Text, "only keys that begin with this");
+    field("If-None-Match", "proceed only if the entry has none of these versions, or with * if it is missing");
+const PREFIX: Parameter = query("prefix", Kind::Text, "include only keys with this prefix");
 
 macro_rules! key_routes {
     ($path:literal, $suffix:literal, $($ns:expr)?) => {
@@ -252,29 +253,29 @@ macro_rules! key_routes {
                 about: "Reads the value of a key.",
                 parameters: &[$($ns,)? KEY, CONSISTENCY, IF_MATCH, IF_NONE_MATCH],
                 takes: Body::None,
-                answers: &[(200, "the value", Body::Value), (304, "the version named by If-None-Match", Body::None)],
+                answers: &[(200, "the value", Body::Value), (304, "not modified: the version matches If-None-Match", Body::None)],
                 problems: &[404, 412],
             },
             Route {
                 path: $path,
                 method: "head",
                 id: concat!("headKey", $suffix),
-                about: "Reads what is known of a value, without the value.",
+                about: "Reads the metadata of a key without its value.",
                 parameters: &[$($ns,)? KEY, CONSISTENCY, IF_MATCH, IF_NONE_MATCH],
                 takes: Body::None,
-                answers: &[(200, "the entry exists", Body::None), (304, "the version named by If-None-Match", Body::None)],
+                answers: &[(200, "the entry exists", Body::None), (304, "not modified: the version matches If-None-Match", Body::None)],
                 problems: &[404, 412],
             },
             Route {
                 path: $path,
                 method: "put",
                 id: concat!("putKey", $suffix),
-                about: "Sets a key: value, content type and time to live are replaced.",
+                about: "Sets a key, replacing its value, content type and time to live.",
                 parameters: &[
                     $($ns,)? KEY, TTL,
-                    query("stale_for", Kind::Duration, "how long the entry can be read as stale after its ttl"),
-                    field("Ringhold-TTL", "the time to live, if the query has none"),
-                    field("Ringhold-Fill-Lease", "the lease under which this value was made"),
+                    query("stale_for", Kind::Duration, "how long the entry remains readable as stale after its ttl"),
+                    field("Ringhold-TTL", "the time to live, if the query specifies none"),
+                    field("Ringhold-Fill-Lease", "the fill lease under which this value was computed"),
                     IF_MATCH, IF_NONE_MATCH,
                 ],
                 takes: Body::Value,
@@ -285,14 +286,14 @@ macro_rules! key_routes {
                 path: $path,
                 method: "delete",
                 id: concat!("deleteKey", $suffix),
-                about: "Deletes a key, whether or not it exists.",
+                about: "Deletes a key. By default, succeeds even if the key does not exist.",
                 parameters: &[
                     $($ns,)? KEY,
-                    query("strict", Kind::Boolean, "whether a missing key is a 404"),
+                    query("strict", Kind::Boolean, "respond with 404 if the key does not exist"),
                     IF_MATCH, IF_NONE_MATCH,
                 ],
                 takes: Body::None,
-                answers: &[(204, "the key does not exist now", Body::None)],
+                answers: &[(204, "the key was deleted or did not exist", Body::None)],
                 problems: &[404, 412],
             },
             Route {
@@ -302,9 +303,9 @@ macro_rules! key_routes {
                 about: "Adds to a signed 64-bit counter.",
                 parameters: &[
                     $($ns,)? KEY,
-                    query("by", Kind::Integer, "what is added, 1 if nothing is said"),
-                    query("initial", Kind::Integer, "what a missing counter begins at, 0 if nothing is said"),
-                    query("ttl", Kind::Duration, "the time to live, if this creates the counter"),
+                    query("by", Kind::Integer, "amount to add (default 1)"),
+                    query("initial", Kind::Integer, "initial value of a missing counter (default 0)"),
+                    query("ttl", Kind::Duration, "the time to live, if this request creates the counter"),
                     IF_MATCH, IF_NONE_MATCH,
                 ],
                 takes: Body::None,
@@ -315,7 +316,7 @@ macro_rules! key_routes {
                 path: concat!($path, ":touch"),
                 method: "post",
                 id: concat!("touchKey", $suffix),
-                about: "Gives an entry a new time to live; value and version stay.",
+                about: "Sets a new time to live without changing the value or version.",
                 parameters: &[$($ns,)? KEY, TTL, IF_MATCH, IF_NONE_MATCH],
                 takes: Body::None,
                 answers: &[(204, "done", Body::None)],
@@ -325,7 +326,7 @@ macro_rules! key_routes {
                 path: concat!($path, ":append"),
                 method: "post",
                 id: concat!("appendKey", $suffix),
-                about: "Adds the body at the end of the value; a missing key begins as an empty value.",
+                about: "Appends the body to the value. A missing key is treated as empty.",
                 parameters: &[$($ns,)? KEY, IF_MATCH, IF_NONE_MATCH],
                 takes: Body::Value,
                 answers: &[(204, "done", Body::None)],
@@ -335,7 +336,7 @@ macro_rules! key_routes {
                 path: concat!($path, ":prepend"),
                 method: "post",
                 id: concat!("prependKey", $suffix),
-                about: "Adds the body at the beginning of the value; a missing key begins as an empty value.",
+                about: "Prepends the body to the value. A missing key is treated as empty.",
                 parameters: &[$($ns,)? KEY, IF_MATCH, IF_NONE_MATCH],
                 takes: Body::Value,
                 answers: &[(204, "done", Body::None)],
@@ -345,21 +346,25 @@ macro_rules! key_routes {
                 path: concat!($path, ":fill-lease"),
                 method: "post",
                 id: concat!("leaseKey", $suffix),
-                about: "Reads the value of a key, or makes one caller at a time the one who fills it.",
+                about: "Reads the value of a key, or grants one caller at a time the lease to fill \
+                     it.",
                 parameters: &[
                     $($ns,)? KEY,
-                    query("ttl", Kind::Duration, "the time to live of the fill, if its PUT says none"),
-                    query("fill_within", Kind::Duration, "how long the lease holds, 5s if nothing is said, 5m at most"),
-                    query("early", Kind::Duration, "a value whose time to live ends within this is to be renewed: who asks may get the lease although it is fresh"),
-                    field("Prefer", "wait=5 waits so many seconds for another caller's fill, 60 at most"),
-                    field("Ringhold-Fill-Lease", "gives the lease of this number back: another caller may fill at once"),
+                    query("ttl", Kind::Duration, "the time to live of the filled value, if its PUT specifies none"),
+                    query("fill_within", Kind::Duration, "lease duration (default 5s, maximum 5m)"),
+                    query("early", Kind::Duration, "refresh a value that expires within this time: the caller may get the \
+                         lease while the value is still fresh"),
+                    field("Prefer", "wait=N waits up to N seconds (maximum 60) for another caller's fill"),
+                    field("Ringhold-Fill-Lease", "releases the lease with this number, so that another caller can fill \
+                         immediately"),
                 ],
                 takes: Body::None,
                 answers: &[
                     (200, "the value, fresh or stale", Body::Value),
-                    (201, "this caller fills: PUT with the Ringhold-Fill-Lease of this answer", Body::None),
-                    (202, "another caller is filling", Body::None),
-                    (204, "the lease that was given back has ended", Body::None),
+                    (201, "lease granted: PUT the value with the Ringhold-Fill-Lease header of this \
+                         response", Body::None),
+                    (202, "another caller holds the lease", Body::None),
+                    (204, "the lease was released", Body::None),
                 ],
                 problems: &[404, 503],
             },
@@ -374,14 +379,15 @@ macro_rules! keys_routes {
                 path: $path,
                 method: "get",
                 id: concat!("listKeys", $suffix),
-                about: "Lists keys, a page a call; a key that stays is listed at least once.",
+                about: "Lists keys one page at a time. A key that exists throughout is listed at \
+                     least once.",
                 parameters: &[
                     $($ns,)? PREFIX,
-                    query("cursor", Kind::Integer, "the next of the page before"),
-                    query("limit", Kind::Integer, "the most keys of a page, 1 to 1000"),
+                    query("cursor", Kind::Integer, "the next field of the previous page"),
+                    query("limit", Kind::Integer, "maximum number of keys per page, 1 to 1000"),
                 ],
                 takes: Body::None,
-                answers: &[(200, "a page", Body::Json("KeyPage"))],
+                answers: &[(200, "a page of keys", Body::Json("KeyPage"))],
                 problems: &[404],
             },
             Route {
@@ -391,12 +397,12 @@ macro_rules! keys_routes {
                 about: "Deletes all keys, or those with a prefix.",
                 parameters: &[
                     $($ns,)? PREFIX,
-                    query("all", Kind::Boolean, "whether all keys are meant"),
+                    query("all", Kind::Boolean, "set to true to delete all keys"),
                 ],
                 takes: Body::None,
                 answers: &[
                     (200, "done", Body::Json("Operation")),
-                    (202, "going on, see Location", Body::Json("Operation")),
+                    (202, "in progress: Location points to the operation", Body::Json("Operation")),
                 ],
                 problems: &[404],
             },
@@ -427,17 +433,17 @@ const OTHERS: [Route; 11] = [
         path: "/v1/batch",
         method: "post",
         id: "batch",
-        about: "Executes up to 1000 operations, in order for each key.",
+        about: "Executes up to 1000 operations, preserving their order per key.",
         parameters: &[],
         takes: Body::Json("Batch"),
-        answers: &[(200, "what became of each", Body::Json("BatchResults"))],
+        answers: &[(200, "the result of each operation", Body::Json("BatchResults"))],
         problems: &[413, 415],
     },
     read(
         "/v1/ns",
         "listNamespaces",
         "Lists the namespaces.",
-        &[(200, "all of them", Body::Json("Namespaces"))],
+        &[(200, "all namespaces", Body::Json("Namespaces"))],
     ),
     Route {
         parameters: &[NAMESPACE],
@@ -446,19 +452,19 @@ const OTHERS: [Route; 11] = [
             "/v1/ns/{ns}",
             "getNamespace",
             "Reads a namespace.",
-            &[(200, "its settings and use", Body::Json("Namespace"))],
+            &[(200, "the namespace's settings and usage", Body::Json("Namespace"))],
         )
     },
     Route {
         path: "/v1/ns/{ns}",
         method: "put",
         id: "putNamespace",
-        about: "Makes a namespace, or replaces its settings.",
+        about: "Creates a namespace or replaces its settings.",
         parameters: &[NAMESPACE],
         takes: Body::Json("NamespaceSettings"),
         answers: &[
-            (201, "made", Body::Json("Namespace")),
-            (200, "changed", Body::Json("Namespace")),
+            (201, "created", Body::Json("Namespace")),
+            (200, "updated", Body::Json("Namespace")),
         ],
         problems: &[409, 413, 415, 503, 507],
     },
@@ -466,45 +472,46 @@ const OTHERS: [Route; 11] = [
         path: "/v1/ns/{ns}",
         method: "delete",
         id: "deleteNamespace",
-        about: "Deletes a namespace with all its keys.",
+        about: "Deletes a namespace and all its keys.",
         parameters: &[NAMESPACE],
         takes: Body::None,
-        answers: &[(204, "gone", Body::None)],
+        answers: &[(204, "deleted", Body::None)],
         problems: &[404, 409],
     },
     read(
         "/v1/node",
         "getNode",
-        "Reads what this node is and how it is.",
-        &[(200, "this node", Body::Json("Node"))],
+        "Reads this node's identity, configuration and health.",
+        &[(200, "the node's status", Body::Json("Node"))],
     ),
     Route {
         parameters: &[query(
             "since",
             Kind::Text,
-            "the name of the answer before, as P-N: its process and number in hexadecimal",
+            "the id of the previous response, as P-N: process and sequence number in hexadecimal",
         )],
         problems: &[503],
         ..read(
             "/v1/changes",
             "readChanges",
-            "Reads which keys of this node may have been changed since an answer before, for clients that keep values.",
-            &[(200, "what was changed: see docs/protocol/changes.md", Body::Bytes)],
+            "Reads which keys on this node may have changed since a previous response, for \
+             clients with a near cache.",
+            &[(200, "the invalidations: see docs/protocol/changes.md", Body::Bytes)],
         )
     },
-    read("/livez", "live", "Whether the process lives.", &[(200, "it does", Body::Text)]),
+    read("/livez", "live", "Checks whether the process is alive.", &[(200, "the process is alive", Body::Text)]),
     Route {
-        parameters: &[query("verbose", Kind::Text, "whether to say more")],
+        parameters: &[query("verbose", Kind::Text, "include details")],
         problems: &[503],
-        ..read("/readyz", "ready", "Whether the node serves.", &[(200, "it does", Body::Text)])
+        ..read("/readyz", "ready", "Checks whether the node is ready to serve requests.", &[(200, "the node is ready", Body::Text)])
     },
     read(
         "/metrics",
         "metrics",
-        "The metrics, as OpenMetrics.",
+        "Reads the metrics in OpenMetrics format.",
         &[(200, "the metrics", Body::Metrics)],
     ),
-    read("/", "front", "A page for people.", &[(200, "the page", Body::Html)]),
+    read("/", "front", "Shows the landing page.", &[(200, "the page", Body::Html)]),
 ];
 
 const KEY_ROUTES: [Route; 9] = key_routes!("/v1/keys/{key}", "",);

@@ -44,7 +44,7 @@ pub(super) fn target_of<'a>(
             verb_of(verb)?
         }
         _ => {
-            let detail = "keys know GET, HEAD, PUT, DELETE, and POST with a verb behind a colon";
+            let detail = "keys support GET, HEAD, PUT, DELETE, and POST with a verb after a colon";
             let refused = refusal(405, "method-not-allowed", detail);
             return Err(Refusal { allow: Some(ALLOWED), ..refused });
         }
@@ -52,28 +52,28 @@ pub(super) fn target_of<'a>(
     request.key = percent_decoded(key.as_bytes()).ok_or(refusal(
         400,
         "bad-percent-encoding",
-        "% is followed by two hexadecimal digits",
+        "% must be followed by two hexadecimal digits",
     ))?;
     match request.key.len() {
-        0 => return Err(refusal(400, "empty-key", "a key has at least one byte")),
+        0 => return Err(refusal(400, "empty-key", "the key must not be empty")),
         1..=KEY_LEN_MAX => {}
-        _ => return Err(refusal(413, "key-too-long", "a key has at most 65535 bytes")),
+        _ => return Err(refusal(413, "key-too-long", "a key may be at most 65535 bytes")),
     }
     parameters(query, request)?;
     if let Some(text) = late.lease {
-        let detail = "Ringhold-Fill-Lease is the number that the lease was given with";
+        let detail = "Ringhold-Fill-Lease must be the number returned when the lease was granted";
         request.lease = Some(decimal(text).ok_or_else(|| refusal(400, "bad-lease", detail))?);
     }
     if let (None, Some(text)) = (request.ttl, late.ttl) {
         request.ttl = Some(ttl_of(text)?);
     }
     if request.method == Method::FillLease && request.is_wait_preferred {
-        let detail = "this way to the node does not wait: ask again";
+        let detail = "waiting for a fill is not supported on this connection: retry";
         return Err(for_control(refusal(503, "no-waiting", detail)));
     }
     match (request.method, request.ttl) {
         (Method::Touch, None) => {
-            Err(refusal(400, "missing-ttl", "say the new time to live as ttl=30s"))
+            Err(refusal(400, "missing-ttl", "specify the new time to live, such as ttl=30s"))
         }
         _ => Ok(()),
     }
@@ -85,7 +85,7 @@ fn route<'a>(path: &'a str, request: &mut Request<'a>) -> Result<&'a str, Refusa
         return Err(for_control(refusal(
             404,
             "no-such-route",
-            "keys are at /v1/keys/{key}, with / in a key as %2F",
+            "keys are at /v1/keys/{key}; encode / in a key as %2F",
         )));
     };
     if let Some(name) = namespace {
@@ -118,7 +118,7 @@ fn verb_of(verb: &str) -> Result<Method, Refusal> {
         _ => Err(refusal(
             404,
             "no-such-verb",
-            "POST to a key ends in :incr, :touch, :append, :prepend or :fill-lease",
+            "a POST to a key must end in :incr, :touch, :append, :prepend or :fill-lease",
         )),
     }
 }
@@ -146,7 +146,7 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
                 request.fill_within = within.ok_or(refusal(
                     400,
                     "bad-duration",
-                    "fill_within= is 250ms, 5s or 1m, from 1ms to 5m",
+                    "fill_within must be a duration (250ms, 5s, 1m) from 1ms to 5m",
                 ))?;
                 32
             }
@@ -154,7 +154,7 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
                 request.early = duration(value.as_bytes()).ok_or(refusal(
                     400,
                     "bad-duration",
-                    "early= is 250ms, 5s or 1m",
+                    "early must be a duration (250ms, 5s, 1m)",
                 ))?;
                 128
             }
@@ -175,7 +175,7 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
             _ => return Err(refusal(400, "unknown-parameter", known_parameters(method))),
         };
         if seen & bit != 0 {
-            return Err(refusal(400, "duplicate-parameter", "give each parameter once"));
+            return Err(refusal(400, "duplicate-parameter", "each parameter may appear only once"));
         }
         seen |= bit;
     }
@@ -184,26 +184,27 @@ fn parameters(query: &str, request: &mut Request<'_>) -> Result<(), Refusal> {
 
 const fn known_parameters(method: Method) -> &'static str {
     match method {
-        Method::Put => "PUT knows ttl=30s and stale_for=30s",
-        Method::Delete => "DELETE knows strict=true",
-        Method::Incr => ":incr knows by=1, initial=0 and ttl=30s",
-        Method::Touch => ":touch knows ttl=30s",
-        Method::FillLease => ":fill-lease knows ttl=30s, fill_within=5s and early=1s",
-        Method::Get | Method::Head => "a read knows consistency=eventual or linearizable",
-        Method::Append | Method::Prepend => "this request knows no parameters",
+        Method::Put => "PUT accepts ttl=30s and stale_for=30s",
+        Method::Delete => "DELETE accepts strict=true",
+        Method::Incr => ":incr accepts by=1, initial=0 and ttl=30s",
+        Method::Touch => ":touch accepts ttl=30s",
+        Method::FillLease => ":fill-lease accepts ttl=30s, fill_within=5s and early=1s",
+        Method::Get | Method::Head => "a read accepts consistency=eventual or consistency=linearizable",
+        Method::Append | Method::Prepend => "this request accepts no parameters",
     }
 }
 
 fn integer(text: &str) -> Result<i64, Refusal> {
     text.parse()
-        .map_err(|_| refusal(400, "bad-integer", "by= and initial= are signed 64-bit integers"))
+        .map_err(|_| refusal(400, "bad-integer", "by and initial must be signed 64-bit integers"))
 }
 
 fn ttl_of(text: &[u8]) -> Result<Duration, Refusal> {
     duration(text).filter(|ttl| !ttl.is_zero() && *ttl <= TTL_MAX).ok_or(refusal(
         400,
         "bad-ttl",
-        "a ttl is 250ms, 30s, 5m, 2h or 7d, from 1ms to ten years; a bare number is seconds",
+        "ttl must be a duration (250ms, 30s, 5m, 2h, 7d) from 1ms to ten years; a bare number \
+         means seconds",
     ))
 }
 

@@ -24,19 +24,19 @@ fn check<R: PartialEq + core::fmt::Debug>(
     look: impl Fn(super::decode::Request<'_>) -> R,
 ) -> Result<R, Refusal> {
     let bytes = head.as_bytes();
-    let whole = Decoder::new().decode(bytes).map(|request| look(request.expect("it is whole")));
+    let whole = Decoder::new().decode(bytes).map(|request| look(request.expect("the head is complete")));
     let mut decoder = Decoder::new();
     for len in 0..bytes.len() {
         match decoder.decode(&bytes[..len]) {
             Ok(None) => {}
-            Ok(Some(_)) => panic!("whole after {len} bytes"),
+            Ok(Some(_)) => panic!("complete after only {len} bytes"),
             Err(refusal) => {
                 assert_eq!(Err(refusal), whole, "after {len} bytes");
                 return whole;
             }
         }
     }
-    assert_eq!(decoder.decode(bytes).map(|request| look(request.expect("it is whole"))), whole);
+    assert_eq!(decoder.decode(bytes).map(|request| look(request.expect("the head is complete"))), whole);
     whole
 }
 
@@ -173,7 +173,7 @@ fn empty_lines_before_a_request_are_none_of_it() {
     let key = "k".repeat(FIELDS_LEN_MAX + 4_000);
     let head = format!("\r\n\r\nGET /v1/keys/{key} HTTP/1.1\r\nHost: x\r\n\r\n");
     assert_eq!(check(&head, |request| request.key.len()), Ok(key.len()));
-    assert_eq!(status(&"\r\n".repeat(FIELDS_LEN_MAX + 1)), 431, "but they have an end");
+    assert_eq!(status(&"\r\n".repeat(FIELDS_LEN_MAX + 1)), 431, "leading empty lines are limited");
 }
 
 #[test]
@@ -291,13 +291,13 @@ fn a_read_is_repeated_only_when_all_but_its_key_is_the_same() {
     let head = |key: &str| format!("GET /v1/keys/{key} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     let mut repeat = Repeat::new();
     let first = head("first");
-    assert_eq!(repeat.decode(first.as_bytes()), None, "nothing came before");
+    assert_eq!(repeat.decode(first.as_bytes()), None, "the cache is empty");
     repeat.remember(first.as_bytes(), &(13..18));
     let next = head("a:b-c.d~e@f");
     let found = repeat.decode(format!("{next}{first}").as_bytes());
     assert_eq!(found, Some(Repeated { key: 13..24, head_len: next.len() }));
     for end in 0..next.len() {
-        assert_eq!(repeat.decode(&next.as_bytes()[..end]), None, "it is not whole");
+        assert_eq!(repeat.decode(&next.as_bytes()[..end]), None, "the head is incomplete");
     }
     for key in ["", "a%20b", "a?ttl=1", "a/b", "a b", "a#b", "\u{e9}", "a\u{0}"] {
         assert_eq!(repeat.decode(head(key).as_bytes()), None, "{key}");
@@ -329,7 +329,7 @@ fn a_repeated_read_is_what_decoding_makes_of_it() {
         let input = [b"GET /v1/keys/".to_vec(), key.collect(), tail.into()].concat();
         if let Some(Repeated { key, head_len }) = repeat.decode(&input) {
             repeated += 1;
-            let request = Decoder::new().decode(&input).expect("it is valid").expect("it is whole");
+            let request = Decoder::new().decode(&input).expect("the head is valid").expect("the head is complete");
             assert_eq!(request.head_len, head_len);
             assert_eq!(request.plain(&input, NamespaceId::DEFAULT), Some(Plain::read_of(key)));
         }

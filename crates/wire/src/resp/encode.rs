@@ -179,7 +179,7 @@ static SHORT_HEADS: [[u8; 8]; 1000] = short_heads();
 #[expect(
     clippy::indexing_slicing,
     clippy::arithmetic_side_effects,
-    reason = "it is evaluated by the compiler, which refuses what would panic"
+    reason = "evaluated at compile time, where a panic is a compile error"
 )]
 const fn short_heads() -> [[u8; 8]; 1000] {
     let mut heads = [[0; 8]; 1000];

@@ -127,14 +127,14 @@ pub enum ReplyError {
 impl fmt::Display for ReplyError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::UnknownKind(byte) => write!(f, "no reply begins with byte {byte:#04x}"),
-            Self::BadEnd => f.write_str("a line does not end in CRLF"),
-            Self::BadNumber => f.write_str("a number is none"),
-            Self::BadLength => f.write_str("a length is none"),
-            Self::LineTooLong { max } => write!(f, "a line has over {max} bytes"),
-            Self::TooLong { len, max } => write!(f, "a string of {len} bytes, at most {max}"),
-            Self::TooMany { count, max } => write!(f, "{count} elements, at most {max}"),
-            Self::TooDeep => write!(f, "aggregates stand over {DEPTH_MAX} deep in each other"),
+            Self::UnknownKind(byte) => write!(f, "unknown reply type byte {byte:#04x}"),
+            Self::BadEnd => f.write_str("missing CRLF"),
+            Self::BadNumber => f.write_str("invalid number"),
+            Self::BadLength => f.write_str("invalid length"),
+            Self::LineTooLong { max } => write!(f, "a line exceeds {max} bytes"),
+            Self::TooLong { len, max } => write!(f, "a string of {len} bytes exceeds the limit of {max}"),
+            Self::TooMany { count, max } => write!(f, "an aggregate of {count} elements exceeds the limit of {max}"),
+            Self::TooDeep => write!(f, "aggregates are nested more than {DEPTH_MAX} levels deep"),
         }
     }
 }

@@ -75,8 +75,8 @@ const SYNTAXES: &[(&str, &str, &str)] = &[
     ("incrbyfloat", "key number", ONE),
     ("append", "key value", VALUE),
     ("strlen", "key", ONE),
-    ("getrange", "key start end", "O(N) where N is the length of the returned part"),
-    ("substr", "key start end", "O(N) where N is the length of the returned part"),
+    ("getrange", "key start end", "O(N) where N is the length of the returned substring"),
+    ("substr", "key start end", "O(N) where N is the length of the returned substring"),
     ("setrange", "key offset value", VALUE),
     ("del", "key [key ...]", KEYS),
     ("unlink", "key [key ...]", KEYS),
@@ -113,7 +113,7 @@ const SYNTAXES: &[(&str, &str, &str)] = &[
     ("flushall", "[ASYNC|SYNC]", SLOTS),
     ("wait", "numreplicas timeout", ONE),
     ("multi", "", ONE),
-    ("exec", "", "The sum of the commands in the transaction"),
+    ("exec", "", "The total complexity of the commands in the transaction"),
     ("discard", "", "O(N) where N is the number of watched keys"),
     ("watch", "key [key ...]", KEYS),
     ("unwatch", "", "O(N) where N is the number of watched keys"),
@@ -199,7 +199,7 @@ const SYNTAXES: &[(&str, &str, &str)] = &[
     ("readonly", "", ONE),
     ("readwrite", "", ONE),
     ("hotkeys", "", ONE),
-    ("hotkeys|get", "", "O(K) where K is the number of keys that are told"),
+    ("hotkeys|get", "", "O(K) where K is the number of keys returned"),
     ("hotkeys|help", "", ONE),
     ("hotkeys|reset", "", ONE),
     (
@@ -449,7 +449,7 @@ mod tests {
             ),
             ("randomkey", ""),
         ] {
-            let parsed = parse(of(name).expect("it is a command").arguments);
+            let parsed = parse(of(name).expect("the command exists").arguments);
             let text: Vec<String> = parsed.iter().map(shown).collect();
             assert_eq!(text.join(" "), arguments, "{name}");
         }
@@ -480,13 +480,13 @@ mod tests {
             .flat_map(|command| core::iter::once(command).chain(command.subcommands));
         let mut count = 0;
         for command in all {
-            let syntax = of(command.name).unwrap_or_else(|| panic!("{} has none", command.name));
+            let syntax = of(command.name).unwrap_or_else(|| panic!("{} has no syntax", command.name));
             count += 1;
             let arguments: usize = parse(syntax.arguments).iter().map(words).sum();
             let least = command.name.split('|').count() + arguments;
             let is_exact = usize::from(command.arity.unsigned_abs()) == least;
             assert!(is_exact || !command.subcommands.is_empty(), "{} takes {least}", command.name);
         }
-        assert_eq!(count, SYNTAXES.len(), "nothing else has one");
+        assert_eq!(count, SYNTAXES.len(), "every syntax belongs to a command");
     }
 }

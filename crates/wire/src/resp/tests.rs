@@ -32,7 +32,7 @@ fn decode_in_pieces(bytes: &[u8], cuts: &[usize], limits: Limits) -> Meaning {
                 Ok(Decoded::Command { used }) => {
                     assert!(
                         used > 0 && used <= input.len(),
-                        "a command takes bytes that are there"
+                        "a command consumes part of the input"
                     );
                     if !ranges.is_empty() {
                         commands.push(
@@ -40,10 +40,10 @@ fn decode_in_pieces(bytes: &[u8], cuts: &[usize], limits: Limits) -> Meaning {
                         );
                     }
                     at += used;
-                    assert_eq!(decoder.missing_len(&[], limits), 0, "it is between two commands");
+                    assert_eq!(decoder.missing_len(&[], limits), 0, "the decoder is between commands");
                 }
                 Ok(Decoded::Inline { line, used }) => {
-                    assert!(used > line.len() && used <= input.len(), "the line is there");
+                    assert!(used > line.len() && used <= input.len(), "the line is within the input");
                     let mut text = Vec::new();
                     if let Err(error) = words(&input[line], &mut text, &mut ranges) {
                         return (commands, Some(error));
@@ -126,12 +126,12 @@ fn a_large_argument_is_announced_before_it_is_there() {
     let bytes = b"*4\r\n$3\r\nSET\r\n$1\r\nk\r\n$500000\r\nvvv";
     let (mut decoder, mut ranges) = (Decoder::new(), vec![]);
     assert_eq!(decoder.decode(bytes, LIMITS, &mut ranges), Ok(Decoded::Incomplete));
-    let awaited = decoder.awaited(bytes, LIMITS).expect("a value is to come");
+    let awaited = decoder.awaited(bytes, LIMITS).expect("a value is pending");
     assert_eq!((awaited.args.len(), awaited.len), (2, 500_000));
     assert_eq!(&bytes[awaited.line..awaited.start], b"$500000\r\n");
     let mut decoder = Decoder::new();
     assert_eq!(decoder.decode(&bytes[..25], LIMITS, &mut ranges), Ok(Decoded::Incomplete));
-    assert!(decoder.awaited(&bytes[..25], LIMITS).is_none(), "its length is not there yet");
+    assert!(decoder.awaited(&bytes[..25], LIMITS).is_none(), "the length line is incomplete");
 }
 
 #[test]
@@ -142,7 +142,7 @@ fn commands_are_found_by_their_names_in_any_case() {
         assert_eq!(find(command.name.to_uppercase().as_bytes()), Some(command.id));
         assert!(command.name.bytes().all(|byte| byte.is_ascii_lowercase()));
         for sub in command.subcommands {
-            let (parent, name) = sub.name.split_once('|').expect("a name of two parts");
+            let (parent, name) = sub.name.split_once('|').expect("a subcommand name has two parts");
             assert_eq!((parent, sub.id), (command.name, command.id));
             assert_eq!(command.subcommand(name.as_bytes()).map(|sub| sub.name), Some(sub.name));
         }
@@ -283,7 +283,7 @@ fn a_command_that_begins_as_one_before_it_is_read_the_same() {
             repeated += 1;
             assert_eq!(decoded, Ok(Decoded::Command { used: next - at }));
             assert_eq!(Some(command), find(name.as_bytes()));
-            assert_eq!(args.len(), expected.len() + 2, "they are appended");
+            assert_eq!(args.len(), expected.len() + 2, "the arguments are appended");
             for (arg, expected) in args[2..].iter().zip(&expected) {
                 assert_eq!(bytes[arg.clone()], bytes[at..][expected.clone()]);
             }
@@ -297,7 +297,7 @@ fn a_command_that_begins_as_one_before_it_is_read_the_same() {
             repeat.remember(bytes, at, &args, command);
         }
     }
-    assert!(repeated > 500, "{repeated} were repetitions");
+    assert!(repeated > 500, "only {repeated} cache hits");
 }
 
 #[test]

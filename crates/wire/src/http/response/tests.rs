@@ -32,7 +32,7 @@ fn read_in_pieces(bytes: &[u8], cuts: &[usize], asked: Asked) -> Meaning {
                     Ok(piece) => {
                         at += piece.used;
                         let text = String::from_utf8_lossy(piece.content);
-                        read.last_mut().expect("its head came").3.push_str(&text);
+                        read.last_mut().expect("a head precedes the body").3.push_str(&text);
                         if piece.is_last {
                             body = None;
                         } else if piece.used == 0 {
@@ -45,7 +45,7 @@ fn read_in_pieces(bytes: &[u8], cuts: &[usize], asked: Asked) -> Meaning {
             }
             match decoder.decode(input, asked) {
                 Ok(Some(head)) => {
-                    assert_eq!(head.bytes, &input[..head.bytes.len()], "it is at the front");
+                    assert_eq!(head.bytes, &input[..head.bytes.len()], "the head is a prefix of the input");
                     at += head.bytes.len();
                     read.push((head.status, head.framing, head.is_keep_alive, String::new()));
                     body = Some(Body::new(head.framing));
@@ -146,7 +146,7 @@ fn what_leaves_the_end_of_a_response_in_doubt_is_an_error() {
         assert_eq!(said.1, Some(error), "{text:?}");
     }
     let broken_off = format!("{}hel", head("Content-Length: 5\r\n"));
-    assert!(!read_in_pieces(broken_off.as_bytes(), &[], Asked::Other).2, "it must not close here");
+    assert!(!read_in_pieces(broken_off.as_bytes(), &[], Asked::Other).2, "the body is truncated");
 }
 
 #[test]
@@ -211,7 +211,7 @@ fn arbitrary_bytes_mean_the_same_however_they_are_split() {
 #[test]
 fn a_field_is_found_by_its_name_in_any_case() {
     let text = b"HTTP/1.1 200 OK\r\nETag: \"7\"\r\nContent-Length: 0\r\n\r\n";
-    let head = Decoder::new().decode(text, Asked::Other).expect("sound").expect("whole");
+    let head = Decoder::new().decode(text, Asked::Other).expect("valid").expect("complete");
     assert_eq!(head.field("etag"), Some(b"\"7\"".as_slice()));
     assert_eq!(head.field("age"), None);
 }
@@ -244,21 +244,21 @@ fn an_answer_that_repeats_means_what_it_says() {
     repeat.remember(
         &Decoder::new()
             .decode(first.as_bytes(), Asked::Other)
-            .expect("it is valid")
-            .expect("it is whole"),
+            .expect("the head is valid")
+            .expect("the head is complete"),
     );
     let next = answer(12_345, u64::MAX);
     assert_eq!(repeat.decode(next.as_bytes()), Some((next.len(), 12_345)));
-    assert_eq!(repeat.decode(answer(0, 8).as_bytes()), None, "that may be no value");
+    assert_eq!(repeat.decode(answer(0, 8).as_bytes()), None, "an empty body may mean no value");
     for end in 0..next.len() {
-        assert_eq!(repeat.decode(&next.as_bytes()[..end]), None, "it is not whole");
+        assert_eq!(repeat.decode(&next.as_bytes()[..end]), None, "the head is incomplete");
     }
     for other in ["content-length: 100\r\n", "connection: close\r\n"] {
         let other = first.replace("cache-control", &format!("{other}cache-control"));
         let mut repeat = RepeatAnswer::new();
         let head = Decoder::new().decode(other.as_bytes(), Asked::Other);
-        repeat.remember(&head.expect("it is valid").expect("it is whole"));
-        assert_eq!(repeat.decode(other.as_bytes()), None, "more than one field says how it ends");
+        repeat.remember(&head.expect("the head is valid").expect("the head is complete"));
+        assert_eq!(repeat.decode(other.as_bytes()), None, "more than one field affects framing");
     }
     let (mut prng, mut repeated) = (Prng::new(1), 0);
     for _ in 0..100_000 {

@@ -2,34 +2,35 @@
 
 use super::{Body, KEY, Kind, Parameter, Route, field, path, query, read};
 
-const NODE: Parameter = path("id", "the number of the node, or its name");
+const NODE: Parameter = path("id", "the node's id or name");
 /// The responses to a cluster change.
 const CHANGED: &[(u16, &str, Body)] = &[
-    (200, "it is done", Body::Json("Operation")),
-    (202, "it goes on: Location names the operation", Body::Json("Operation")),
+    (200, "the change is complete", Body::Json("Operation")),
+    (202, "in progress: Location points to the operation", Body::Json("Operation")),
 ];
 
 /// The routes under `/v1/cluster`, and `/v1/hotkeys`.
 pub(super) const ROUTES: [Route; 19] = [
     Route {
         parameters: &[
-            query("slots", Kind::Boolean, "false: without the owners of slots"),
+            query("slots", Kind::Boolean, "false omits the slot owners"),
             query(
                 "packed",
                 Kind::Boolean,
-                "true: the owners of slots as lists, and for each slot the number of its list (16 bits, big-endian, base64)",
+                "true returns the distinct owner lists and each slot's index into them (16 bits, \
+                 big-endian, base64)",
             ),
-            query("after", Kind::Integer, "with wait: the index of the map that is known"),
-            query("wait", Kind::Duration, "waits so long, 60s at most, for a newer map than after"),
-            field("If-None-Match", "answered without a body if the map is still of this index"),
+            query("after", Kind::Integer, "with wait: the index of the map that the client already has"),
+            query("wait", Kind::Duration, "how long to wait for a map newer than after (maximum 60s)"),
+            field("If-None-Match", "respond with 304 if the map still has this index"),
         ],
         ..read(
             "/v1/cluster",
             "getCluster",
-            "Reads the map of the cluster, as this node knows it.",
+            "Reads this node's view of the cluster map.",
             &[
                 (200, "the map", Body::Json("Cluster")),
-                (304, "the map named by If-None-Match", Body::None),
+                (304, "not modified: the map index matches If-None-Match", Body::None),
             ],
         )
     },
@@ -37,7 +38,7 @@ pub(super) const ROUTES: [Route; 19] = [
         path: "/v1/cluster",
         method: "patch",
         id: "changeCluster",
-        about: "Changes settings of the cluster; those that are not named stay.",
+        about: "Changes cluster settings. Omitted settings keep their values.",
         parameters: &[],
         takes: Body::Json("ClusterChange"),
         answers: CHANGED,
@@ -47,21 +48,22 @@ pub(super) const ROUTES: [Route; 19] = [
         path: "/v1/cluster/force-takeover",
         method: "post",
         id: "forceTakeover",
-        about: "Makes the node that is asked decide alone, when most voters of the cluster are gone for good.",
+        about: "Makes the receiving node the sole voter, to recover from the permanent loss of a \
+             quorum.",
         parameters: &[query(
             "confirm",
             Kind::Text,
-            "the id of the cluster; without it the answer says what is risked",
+            "the cluster id; if it is omitted, the response explains the risks",
         )],
         takes: Body::None,
-        answers: &[(200, "it decides; others vote again as they come", Body::Json("Cluster"))],
+        answers: &[(200, "the node is the sole voter; other nodes become voters as they join", Body::Json("Cluster"))],
         problems: &[409, 503],
     },
     Route {
         path: "/v1/cluster/nodes",
         method: "post",
         id: "addNode",
-        about: "Gives a running standby node its share of the slots.",
+        about: "Activates a running standby node and gives it a share of the slots.",
         parameters: &[],
         takes: Body::Json("NewNode"),
         answers: CHANGED,
@@ -71,7 +73,7 @@ pub(super) const ROUTES: [Route; 19] = [
         path: "/v1/cluster/nodes/{id}",
         method: "patch",
         id: "changeNode",
-        about: "Changes the weight or the zone of a node, has its data leave it, after which it is a standby node, or come back.",
+        about: "Changes a node's weight or zone, drains it to standby, or reactivates it.",
         parameters: &[NODE],
         takes: Body::Json("NodeChange"),
         answers: CHANGED,
@@ -81,18 +83,20 @@ pub(super) const ROUTES: [Route; 19] = [
         path: "/v1/cluster/nodes/{id}",
         method: "delete",
         id: "removeNode",
-        about: "Lets a node go for good.",
+        about: "Removes a node permanently.",
         parameters: &[
             NODE,
             query(
                 "mode",
                 Kind::Word(&["drain", "dead"]),
-                "drain: others take over its data first; dead: it will not return, which is believed once it is silent",
+                "drain: move its data to other nodes first; dead: the node will not return, which \
+                 takes effect once it is unresponsive",
             ),
             query(
                 "force",
                 Kind::Boolean,
-                "true: with mode=dead, also when it has the only copy of some keys",
+                "with mode=dead, true removes the node even if it holds the only replica of some \
+                 keys",
             ),
         ],
         takes: Body::None,
@@ -102,99 +106,99 @@ pub(super) const ROUTES: [Route; 19] = [
     Route {
         parameters: &[field(
             "Last-Event-ID",
-            "the id of the last event that was read: what followed it is told first",
+            "the id of the last event received: the stream resumes after it",
         )],
         problems: &[503],
         ..read(
             "/v1/cluster/events",
             "watchCluster",
-            "Tells what happens in the cluster, for as long as it is read.",
-            &[(200, "events as they happen", Body::Events)],
+            "Streams cluster events until the client disconnects.",
+            &[(200, "a stream of server-sent events", Body::Events)],
         )
     },
     Route {
         path: "/v1/cluster/rebalance",
         method: "post",
         id: "rebalance",
-        about: "Has slots go where placement wants them, or says which would.",
+        about: "Moves slots to their target nodes, or returns the plan.",
         parameters: &[query(
             "dry_run",
             Kind::Boolean,
-            "true: the plan is the answer, and nothing moves",
+            "true returns the plan without moving anything",
         )],
         takes: Body::None,
         answers: &[
-            (200, "it is done, or this is the plan", Body::Json("Rebalance")),
-            (202, "it goes on: Location names the operation", Body::Json("Operation")),
+            (200, "the completed operation, or the plan for a dry run", Body::Json("Rebalance")),
+            (202, "in progress: Location points to the operation", Body::Json("Operation")),
         ],
         problems: &[503],
     },
     read(
         "/v1/cluster/balancer",
         "getBalancer",
-        "Reads when load is moved between nodes, and how much at a time.",
-        &[(200, "its settings", Body::Json("Balancer"))],
+        "Reads the balancer's settings: when it moves load between nodes, and how much at a time.",
+        &[(200, "the balancer's settings", Body::Json("Balancer"))],
     ),
     Route {
         path: "/v1/cluster/balancer",
         method: "patch",
         id: "changeBalancer",
-        about: "Changes when load is moved, or has it pause; settings that are not named stay.",
+        about: "Changes the balancer's settings or pauses it. Omitted settings keep their values.",
         parameters: &[],
         takes: Body::Json("BalancerChange"),
-        answers: &[(200, "its settings", Body::Json("Balancer"))],
+        answers: &[(200, "the balancer's settings", Body::Json("Balancer"))],
         problems: &[413, 415, 503],
     },
     read(
         "/v1/cluster/balancer/log",
         "listDecisions",
-        "Lists what the balancer decided lately, with the figures that it had, and what came of it.",
-        &[(200, "the last decisions, the newest last", Body::Json("Decisions"))],
+        "Lists the balancer's recent decisions with their inputs and outcomes.",
+        &[(200, "recent decisions, oldest first", Body::Json("Decisions"))],
     ),
     Route {
         problems: &[503],
         ..read(
             "/v1/cluster/balancer/plan",
             "planBalancer",
-            "Reads what the balancer would do now. Nothing moves.",
+            "Reads what the balancer would do now, without moving anything.",
             &[(200, "the load of each node, and the decision", Body::Json("BalancerPlan"))],
         )
     },
     Route {
         parameters: &[
-            query("node", Kind::Text, "the name or number of a node"),
-            query("slot", Kind::Integer, "the number of a slot, instead"),
+            query("node", Kind::Text, "the name or id of a node"),
+            query("slot", Kind::Integer, "a slot number, instead of node"),
         ],
         problems: &[503],
         ..read(
             "/v1/cluster/balancer/why",
             "explainBalancer",
-            "Reads why a node has its load, or why a slot is where it is.",
-            &[(200, "the reason, and the decisions about it", Body::Json("Reason"))],
+            "Explains the load of a node or the placement of a slot.",
+            &[(200, "the explanation and the related decisions", Body::Json("Reason"))],
         )
     },
     Route {
         parameters: &[query(
             "slots",
             Kind::Integer,
-            "of each node so many slots are told, those that take most processor time: 20, unless it is said",
+            "number of slots to report per node, by highest CPU time (default 20)",
         )],
         problems: &[503],
         ..read(
             "/v1/cluster/load",
             "readLoad",
-            "Reads what the requests on each node and slot cost.",
-            &[(200, "rates of the last ten seconds, and of five minutes", Body::Json("Load"))],
+            "Reads the request load of each node and slot.",
+            &[(200, "rates over the last ten seconds and the last five minutes", Body::Json("Load"))],
         )
     },
     Route {
-        parameters: &[query("limit", Kind::Integer, "so many keys: 20, unless it is said")],
+        parameters: &[query("limit", Kind::Integer, "number of keys to report (default 20)")],
         problems: &[503],
         ..read(
             "/v1/hotkeys",
             "readHotKeys",
-            "Reads which keys are asked for most, and which have most bytes.",
-            &[(200, "rates of the last ten seconds", Body::Json("HotKeys"))],
+            "Reads the hottest keys by requests and by bytes.",
+            &[(200, "rates over the last ten seconds", Body::Json("HotKeys"))],
         )
     },
     Route {
@@ -202,38 +206,40 @@ pub(super) const ROUTES: [Route; 19] = [
         ..read(
             "/v1/cluster/locate/{key}",
             "locateKey",
-            "Reads which nodes have a key.",
-            &[(200, "its slot, and who has that", Body::Json("Location"))],
+            "Reads which nodes hold a key.",
+            &[(200, "the key's slot and its owners", Body::Json("Location"))],
         )
     },
     read(
         "/v1/cluster/operations",
         "listOperations",
-        "Lists operations that go on or ended lately.",
+        "Lists running and recent operations.",
         &[(
             200,
-            "those of all nodes, newest last; this node's only if one does not answer",
+            "the operations of all nodes, oldest first; only this node's if any node does not \
+             respond",
             Body::Json("Operations"),
         )],
     ),
     Route {
-        parameters: &[path("id", "the id of the operation")],
+        parameters: &[path("id", "the operation id")],
         problems: &[404, 503],
         ..read(
             "/v1/cluster/operations/{id}",
             "getOperation",
-            "Reads how far an operation is.",
-            &[(200, "its progress", Body::Json("Operation"))],
+            "Reads the progress of an operation.",
+            &[(200, "the operation's state and progress", Body::Json("Operation"))],
         )
     },
     Route {
         path: "/v1/cluster/operations/{id}",
         method: "delete",
         id: "cancelOperation",
-        about: "Cancels an operation: deleted keys stay deleted, and a change of the cluster is taken back, or 409 says why it cannot be.",
-        parameters: &[path("id", "the id of the operation")],
+        about: "Cancels an operation. Deleted keys stay deleted. A cluster change is undone, or a \
+             409 explains why it cannot be.",
+        parameters: &[path("id", "the operation id")],
         takes: Body::None,
-        answers: &[(200, "it ends at its next step", Body::Json("Operation"))],
+        answers: &[(200, "the operation will stop at its next step", Body::Json("Operation"))],
         problems: &[404, 409, 503],
     },
 ];

@@ -27,7 +27,7 @@ fn decode_in_pieces(bytes: &[u8], cuts: &[usize]) -> Meaning {
             let input = &bytes[at..cut];
             match decoder.decode(input) {
                 Ok(Some(reply)) => {
-                    assert_eq!(reply.bytes, &input[..reply.bytes.len()], "it is at the front");
+                    assert_eq!(reply.bytes, &input[..reply.bytes.len()], "the reply is a prefix of the input");
                     let items: Vec<_> = reply.items().collect();
                     assert!(
                         items.contains(&reply.head) || format!("{:?}", reply.head).contains("NaN")
@@ -117,7 +117,7 @@ fn every_kind_of_reply_is_read() {
 fn the_head_is_what_stands_behind_the_attributes() {
     let bytes = b"|1\r\n+ttl\r\n:3\r\n*1\r\n:1\r\n";
     let mut decoder = Decoder::new(LIMITS);
-    let reply = decoder.decode(bytes).expect("sound").expect("whole");
+    let reply = decoder.decode(bytes).expect("valid").expect("complete");
     assert_eq!((reply.head, reply.bytes.len()), (Item::Array(1), bytes.len()));
 }
 
