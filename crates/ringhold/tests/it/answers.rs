@@ -1,4 +1,5 @@
-//! Long answers of other nodes: more are asked for at once than may be under way.
+//! Tests large replies to forwarded requests, when clients request more bytes than may be in flight
+//! between two nodes.
 
 use std::io::{self, Read};
 use std::time::Duration;
@@ -11,10 +12,11 @@ use crate::cluster::{await_all, named, replicated, start};
 use crate::rounds::{check, keys_of};
 use crate::routing::resp;
 
-/// The bytes of a long value: eight of them are less than a reply may have, nine are more.
+/// Length of a large value in bytes. Eight such values fit within the reply size limit; nine exceed
+/// it.
 const LEN: usize = 8_000_000;
 
-/// Two nodes with room for long values.
+/// Starts a two-node cluster with enough memory for large values.
 fn pair() -> [Node; 2] {
     let start = |name, join: &[&Node]| {
         Node::start(&Settings { memory: 1 << 30, ..named(name, join) }).expect("it starts")

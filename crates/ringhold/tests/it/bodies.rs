@@ -1,4 +1,4 @@
-//! Facts about the bodies that the control plane gathers.
+//! Tests how the HTTP control plane buffers request bodies.
 
 use std::io::Read as _;
 
@@ -26,7 +26,8 @@ fn who_announces_much_and_sends_little_keeps_nobody_waiting() {
     node.stop();
 }
 
-/// The type, the flags and the stream of the next HTTP/2 frame (RFC 9113, 4.1), whose payload is skipped.
+/// Reads the next HTTP/2 frame (RFC 9113, 4.1), skips its payload, and returns its type, flags and
+/// stream ID.
 fn frame(client: &mut Client) -> (u8, u8, u8) {
     let mut head = [0; 9];
     client.stream.read_exact(&mut head).expect("a frame comes");
@@ -40,10 +41,10 @@ fn a_refusal_over_http2_does_not_end_the_stream_of_who_still_sends() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     client.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0");
-    // PUT http://localhost/nowhere, whose body has not ended.
+    // HEADERS frame for `PUT http://localhost/nowhere`, without `END_STREAM`.
     client.send(b"\0\0\x1b\x01\x04\0\0\0\x01\x42\x03PUT\x86\x41\x09localhost\x44\x08/nowhere");
     client.send(b"\0\0\x05\0\0\0\0\0\x01first");
-    // The last of the answer: data that end the stream.
+    // Read up to the end of the response: a DATA frame with `END_STREAM`.
     while frame(&mut client) != (0, 1, 1) {}
     client.send(b"\0\0\x04\0\x01\0\0\0\x01rest");
     client.send(b"\0\0\x08\x06\0\0\0\0\0pingpong");

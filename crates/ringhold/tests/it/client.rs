@@ -1,4 +1,4 @@
-//! The library's client, against nodes and against what only looks like one.
+//! Tests the client library against real nodes and mock servers.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -18,11 +18,11 @@ use crate::cluster::{await_all, named, replicated};
 use crate::routing::trio;
 use crate::{DEADLINE, send, start, start_with_password, with_password};
 
-/// Runs a client's work; it must not take longer than a test may.
+/// Runs a future on a new runtime and panics if it exceeds the test timeout.
 #[track_caller]
 pub(crate) fn run<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    // Longer than any wait within it: that tells more when it fails.
+    // Longer than any timeout inside `work`, because those give more useful failure messages.
     let within = async { tokio::time::timeout(6 * DEADLINE, work).await };
     runtime.expect("there are threads").block_on(within).expect("it ends in time")
 }
@@ -35,7 +35,7 @@ pub(crate) async fn connect(nodes: &[Node]) -> Client {
     connect_over(Transport::Http, nodes).await
 }
 
-/// All that a client does with keys it does over either.
+/// The transports to test. Every key operation must work over both.
 pub(crate) const BOTH: [Transport; 2] = [Transport::Http, Transport::Resp];
 
 pub(crate) async fn connect_over(transport: Transport, nodes: &[Node]) -> Client {
@@ -69,7 +69,7 @@ fn every_method_does_the_same_without_a_connection() {
     node.stop();
 }
 
-/// JSON behind the number of its format.
+/// A codec that writes JSON after a `2:` format version prefix.
 enum Second {}
 
 impl Codec for Second {
@@ -100,7 +100,7 @@ async fn typed_values(client: &Client) -> Result<(), ClientError> {
     Ok(())
 }
 
-/// The name of what a node refuses with.
+/// Returns the problem code of a rejected request, and panics on any other result.
 #[track_caller]
 fn code<T: std::fmt::Debug>(refused: Result<T, ClientError>) -> String {
     match refused {
@@ -109,7 +109,7 @@ fn code<T: std::fmt::Debug>(refused: Result<T, ClientError>) -> String {
     }
 }
 
-/// An empty value is one, unless it remembers that there is none.
+/// Checks that an empty value is distinct from a cached miss (negative entry).
 async fn empty_values(client: &Client) -> Result<(), ClientError> {
     client.set("empty", "").await?;
     let nothing = || async { Ok::<Option<Vec<u8>>, String>(None) };
@@ -127,9 +127,9 @@ async fn empty_values(client: &Client) -> Result<(), ClientError> {
     Ok(())
 }
 
-/// Uses each method of a client of an empty node.
+/// Exercises every client method. The node must be empty.
 async fn each_method(client: &Client) -> Result<(), ClientError> {
-    // Any byte can be in a key.
+    // Keys may contain any byte.
     let odd: Vec<u8> = (0..=255).collect();
     for key in [&b"plain"[..], b"user:1:touch", b"a/b?c=d&e#f%20 ", b"..", &odd] {
         assert_eq!(client.get(key).await?, None);
@@ -230,7 +230,8 @@ fn each_key_is_asked_for_where_it_is() {
         let mut http = crate::Client::connect(&nodes[0].http()[0]);
         for number in 0..50 {
             let key = format!("k{number}");
-            // Copies may still move: the client hears of it at once, and not before.
+            // Replicas may still be migrating, and the client's map lags slightly behind, so retry
+            // until both agree.
             loop {
                 let line = format!("GET /v1/cluster/locate/{key}");
                 let (_, _, told) = send(&mut http, &line, "", "");
@@ -257,7 +258,7 @@ fn over_resp_too_each_key_is_asked_for_where_it_is() {
             let mut resp = crate::Client::connect(&node.resp()[0]);
             for key in (0..).map(|number| format!("k{number}")) {
                 let is_there = || client.locate(&key)[0] == http;
-                // While copies still move it may have been asked for elsewhere.
+                // While replicas are still migrating, the request may have gone to another node.
                 if is_there() && client.append(&key, "v").await.is_ok() && is_there() {
                     resp.send("CLIENT LIST\r\n");
                     let clients = resp.bulk();
@@ -270,7 +271,8 @@ fn over_resp_too_each_key_is_asked_for_where_it_is() {
     nodes.into_iter().for_each(Node::stop);
 }
 
-/// Adds to counters of its own until `is_over`; what they are and are at least.
+/// Increments this task's own counters until `is_over` is set. Returns the lower and upper bounds
+/// of their sum: the acknowledged increments, and those plus the ones in doubt.
 async fn count(client: Client, name: usize, is_over: Arc<AtomicBool>) -> [i64; 2] {
     let [mut acknowledged, mut unknown] = [0; 2];
     for turn in 0.. {
@@ -286,13 +288,14 @@ async fn count(client: Client, name: usize, is_over: Arc<AtomicBool>) -> [i64; 2
     [acknowledged, acknowledged + unknown]
 }
 
-/// Who counts: a client of a node in this process, or one that asks over connections.
+/// The client that increments the counters: in-process, or connected over a transport.
 enum Counting {
     Here(Client),
     Over(Transport),
 }
 
-/// Lets clients count while `trouble` does what it does to the nodes; how many of their requests are in doubt.
+/// Increments counters from several tasks while `trouble` disrupts the cluster, then checks the
+/// totals. Returns the number of requests whose outcome is in doubt.
 fn count_during(
     nodes: &mut Vec<Node>,
     counting: Counting,
@@ -349,14 +352,14 @@ fn no_request_over_resp_fails_while_nodes_come_and_go() {
     come_and_go(Transport::Resp, Addresses::New);
 }
 
-/// Where the node is that comes after another.
+/// Whether a replacement node listens on new addresses or on those of the node that it replaces.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Addresses {
     New,
     Kept,
 }
 
-/// Replaces each node by another.
+/// Replaces each node in turn under load, and checks that no request fails or is in doubt.
 fn come_and_go(transport: Transport, addresses: Addresses) {
     let mut nodes = Vec::from(trio());
     let in_doubt = count_during(&mut nodes, Counting::Over(transport), |nodes| {
@@ -430,7 +433,7 @@ fn another_cluster_at_the_address_of_the_one_before_is_followed() {
         let new = Node::start(&settings).expect("it starts");
         assert_eq!(client.get("k").await.expect("it answers"), None, "that was another cluster's");
         client.set("k", "new").await.expect("there is room");
-        // One that joins it is heard of only by who follows it.
+        // The client can only discover a node that joins if it now follows the new cluster's map.
         let other = Node::start(&named("other", &[&new])).expect("it is let in");
         let address = other.http()[0].to_string();
         while !(0..50).any(|number| client.locate(format!("k{number}"))[0] == address) {
@@ -457,7 +460,7 @@ fn nothing_that_this_process_wrote_is_lost_when_another_node_dies() {
     lose_one(&mut nodes, Counting::Here(client.clone()));
     await_all(&[&nodes[0], &nodes[1]], "two copies again", |seen| replicated(seen, 2));
     let (stopped, other) = (nodes.remove(0), nodes.remove(0));
-    // Each of the two has half of the keys, and is the way to the other half.
+    // Each remaining node owns half of the keys and forwards requests for the other half.
     run(async {
         for number in 0..100 {
             let (key, value) = (format!("k{number}"), number.to_string());
@@ -474,7 +477,7 @@ fn nothing_that_this_process_wrote_is_lost_when_another_node_dies() {
     other.stop();
 }
 
-/// Has clients count while the second of three nodes dies.
+/// Kills the second of three nodes while clients increment counters.
 fn lose_one(nodes: &mut Vec<Node>, counting: Counting) {
     count_during(nodes, counting, |nodes| {
         nodes.remove(1).abandon();
@@ -504,7 +507,7 @@ fn stop_waiting(node: &Node, transport: Transport) {
             for (idx, key) in keys.iter().enumerate() {
                 let mut read = pin!(client.get(key));
                 if idx % 3 == round % 3 {
-                    // It is sent, and dropped before its answer is there.
+                    // Send the request, then drop the future before the reply arrives.
                     drop(tokio::time::timeout(Duration::ZERO, read).await);
                 } else {
                     let value = read.as_mut().await.expect("it is answered");
@@ -534,7 +537,8 @@ fn who_cannot_be_asked_is_named_with_the_reason() {
         run(async {
             let builder = Client::builder().password("secret").transport(transport);
             let client = builder.connect([&*address]).await?;
-            // The first thing on its connection is longer than what strangers may send.
+            // The first request on this connection exceeds the size limit for unauthenticated
+            // clients.
             client.set("k", &vec![b'v'; 200_000]).await
         })
         .expect("it is let in");
@@ -553,7 +557,7 @@ fn who_cannot_be_asked_over_resp_is_named_with_what_to_do() {
     let error = run(builder().connect(addresses(std::slice::from_ref(&first))));
     let error = error.expect_err("it speaks no RESP").to_string();
     assert!(error.contains("start it with --resp"), "{error}");
-    // Another node is the way to its keys.
+    // The keys of a node without a RESP listener are reached through another node.
     let second = Node::start(&named("b", &[&first])).expect("it starts");
     await_all(&[&first, &second], "two copies", |seen| replicated(seen, 2));
     let nodes = [first, second];
@@ -567,7 +571,7 @@ fn who_cannot_be_asked_over_resp_is_named_with_what_to_do() {
     })
     .expect("nothing fails");
     nodes.into_iter().for_each(Node::stop);
-    // The port is closed: nothing was sent, so that nothing is in doubt.
+    // The RESP port is closed. Nothing was sent, so the write is not in doubt.
     let free = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let closed = free.local_addr().expect("it has one").to_string();
     drop(free);
@@ -608,7 +612,9 @@ fn a_password_is_needed_for_the_keys_of_every_node_and_not_in_its_process() {
     [first, second].into_iter().for_each(Node::stop);
 }
 
-/// Something that answers one request for a map, in which `HERE` is its address, and then does `then` with each connection's next request.
+/// Starts a mock node and returns its address. It serves `map` as the cluster map, with `HERE`
+/// replaced by its own address. It responds to any other request with the body `then`, or closes
+/// the connection if `then` is empty.
 fn impostor(map: &str, then: &'static str) -> String {
     let answer = move |mut stream: TcpStream| {
         if !then.is_empty() {
@@ -618,7 +624,7 @@ fn impostor(map: &str, then: &'static str) -> String {
     impostor_that(map, answer)
 }
 
-/// The same with something else to do.
+/// Starts a mock node that serves `map` and passes the connection of any other request to `then`.
 fn impostor_that(map: &str, mut then: impl FnMut(TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
     let address = listener.local_addr().expect("it has one").to_string();
@@ -637,7 +643,7 @@ fn impostor_that(map: &str, mut then: impl FnMut(TcpStream) + Send + 'static) ->
     address
 }
 
-/// Answers with this body.
+/// Writes a 200 response with the given body.
 fn say(stream: &mut TcpStream, body: &str) {
     let len = body.len();
     let answer = format!("HTTP/1.1 200 OK\r\ncontent-length: {len}\r\n\r\n{body}");
@@ -651,7 +657,7 @@ fn a_read_that_one_node_holds_is_answered_by_another() {
     let nodes = format!(
         r#"[{{"id":1,"alive":true,"http":["HERE"]}},{{"id":2,"alive":true,"http":["{quick}"]}}]"#
     );
-    // It keeps the connection, and says nothing.
+    // This mock keeps the connection open and never responds.
     let map = format!(r#"{{"index":1,"id":"x","nodes":{nodes}}}"#);
     let slow = impostor_that(&map, move |stream| drop(held.send(stream)));
     run(async {

@@ -1,4 +1,4 @@
-//! Several nodes in one process, over real sockets.
+//! Tests clusters of several nodes that run in one process and communicate over real sockets.
 
 use std::net::{TcpListener, TcpStream};
 use std::sync::Mutex;
@@ -25,7 +25,7 @@ pub(crate) fn start(name: &str, join: &[&Node]) -> Node {
     Node::start(&named(name, join)).expect("it starts")
 }
 
-/// Waits until every node sees the cluster as `is_it` wants it.
+/// Waits until `is_it` holds for every node's view of the cluster. Panics with `what` on timeout.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
 pub(crate) fn await_all(nodes: &[&Node], what: &str, is_it: impl Fn(&ClusterSnapshot) -> bool) {
@@ -37,7 +37,8 @@ pub(crate) fn await_all(nodes: &[&Node], what: &str, is_it: impl Fn(&ClusterSnap
     }
 }
 
-/// Whether so many nodes have two copies of every slot, and a fair share of the primaries each.
+/// Returns whether exactly `nodes` nodes are alive, every slot is fully replicated, and the
+/// primaries are evenly spread.
 pub(crate) fn replicated(cluster: &ClusterSnapshot, nodes: usize) -> bool {
     let live = || cluster.nodes.iter().filter(|node| node.is_alive);
     let has_share = |primaries: usize| primaries.abs_diff(ALL / nodes) < ALL / 50;
@@ -53,7 +54,8 @@ fn await_three_voters(http: &mut Client) {
     });
 }
 
-/// Starts a node whose secret is `text`; no two calls with the same `name`.
+/// Starts a node with `text` as its cluster secret. `name` must be unique across tests, because it
+/// names the secret file.
 fn start_with_secret(name: &str, text: &str, join: &[&Node]) -> Result<Node, String> {
     let file = std::env::temp_dir().join(format!("ringhold-secret-{name}-{}", std::process::id()));
     std::fs::write(&file, text).expect("a file can be written");
@@ -99,7 +101,7 @@ fn a_node_comes_back_with_its_name_and_finds_its_cluster_in_its_directory() {
     std::fs::remove_dir_all(folder).expect("it was there");
 }
 
-/// The other one may have been told to take over, behind a cut link.
+/// The other node may have been forced to take over on the far side of a network partition.
 #[test]
 fn who_decided_alone_does_not_start_again_while_the_other_node_says_nothing() {
     let folder = std::env::temp_dir().join(format!("ringhold-cut-off-{}", std::process::id()));
@@ -112,7 +114,7 @@ fn who_decided_alone_does_not_start_again_while_the_other_node_says_nothing() {
     second.abandon();
     let mute = TcpListener::bind(peer).expect("its port is free");
     let told = Settings { alone: Alone::GoesOn, ..settings.clone() };
-    // As when all nodes are started alike.
+    // Restart with the settings used when all nodes share one command line.
     let settings = Settings { join: vec![peer.to_string()], alone: Alone::Founds, ..settings };
     std::thread::scope(|scope| {
         let starting = scope.spawn(|| Node::start(&settings));
@@ -134,7 +136,7 @@ fn a_directory_of_another_node_is_refused() {
     let first = Node::start(&with_it(named("a", &[]))).expect("it starts");
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two copies", |cluster| cluster.slots.replicated == ALL);
-    // The others look for it where it was.
+    // The other nodes expect the restarted node at its old peer address.
     let peer = ListenAddress::Tcp(first.peer());
     first.abandon();
     let why = refusal(&with_it(named("c", &[&second])));
@@ -161,7 +163,8 @@ fn who_is_told_of_a_node_that_is_gone_asks_those_of_its_log() {
     await_three_voters(&mut Client::connect(&second.http()[0]));
     let join = vec![second.peer().to_string()];
     second.abandon();
-    // Under another name its log is set aside, and nothing else says where the cluster is.
+    // Under a new name the node sets its log aside. The addresses in that log are its only way to
+    // find the cluster.
     let other = Settings { join, broken_log: BrokenLog::SetAside, ..with_it(named("d", &[])) };
     let fourth = Node::start(&other).expect("it finds the others");
     await_all(&[&first, &third, &fourth], "it is one of them", |cluster| {
@@ -171,7 +174,7 @@ fn who_is_told_of_a_node_that_is_gone_asks_those_of_its_log() {
     std::fs::remove_dir_all(&folder).expect("it was there");
 }
 
-/// Starts a node that does not start; why.
+/// Starts a node that must fail to start, and returns the error message.
 #[track_caller]
 fn refusal(settings: &Settings) -> String {
     Node::start(settings).expect_err("it cannot start").to_string()
@@ -244,7 +247,7 @@ fn who_watches_is_told_what_happens_and_goes_on_where_it_was() {
         assert!(head.contains("\r\ncontent-type: text/event-stream\r\n"), "{head}");
         client
     };
-    // A chunk is its length and its text, each with a line break.
+    // An HTTP chunk is two lines: the length, then the data.
     let piece = |client: &mut Client| {
         client.line();
         client.line()
@@ -289,7 +292,8 @@ fn three_nodes_keep_two_copies_and_go_on_without_one() {
         rest.iter().map(|node| node.primaries).sum::<usize>() == ALL
             && rest.iter().all(|node| node.copies == ALL)
     });
-    // Four to fourteen, with or without other work on the machine; one for each batch of 256 slots would be 43 and more.
+    // Measured: 4 to 14 changes, on an idle or a busy machine. One change per batch of 256 slots
+    // would give at least 43.
     let changes = first.cluster().idx - before;
     assert!(changes < 40, "a death is a few changes of the map, not {changes}");
     let mut client = Client::connect(&first.resp_cluster()[0]);
@@ -299,7 +303,7 @@ fn three_nodes_keep_two_copies_and_go_on_without_one() {
     first.stop();
 }
 
-/// Asks a node until its answer is as `is_it` wants it.
+/// Repeats an HTTP request until the response body satisfies `is_it`.
 #[track_caller]
 fn ask_until(client: &mut Client, line: &str, is_it: impl Fn(&str) -> bool) {
     let mut answer = String::new();
@@ -323,7 +327,8 @@ fn what_a_cluster_misses_is_told_over_each_protocol() {
     let (_, _, ready) = send(&mut http, "GET /readyz?verbose", "", "");
     assert!(ready.contains("\ndegraded slots: 0\nmissing voters: 0\n"), "{ready}");
 
-    // It hands over nothing, and says that it is gone: the others need no time to be sure.
+    // The node hands nothing over but announces its departure, so the others need not wait for a
+    // failure timeout.
     third.stop();
     let is_degraded = |cluster: &ClusterSnapshot| cluster.slots.degraded == ALL;
     await_all(&[&first, &second], "a copy of each slot is missing", is_degraded);
@@ -349,16 +354,19 @@ fn what_a_cluster_misses_is_told_over_each_protocol() {
     first.stop();
 }
 
-/// Writes growing numbers under one key and reads each back: through `client`, and through one of `nodes` whenever an answer was the
-/// last of its connection. A request is sent again only when its answer says that it was not applied. How many numbers, and how often it
-/// was sent away.
+/// Writes increasing numbers to `key` and reads each one back, until `is_over` is set.
+///
+/// Starts on `client` and reconnects to one of `nodes` after each `Connection: close`. Retries a
+/// request only if the response reports that it was not applied. Returns the number of writes and
+/// the number of reconnects.
 fn write_until(
     is_over: &AtomicBool,
     key: &str,
     mut client: Client,
     nodes: &Mutex<Vec<ListenAddress>>,
 ) -> (usize, usize) {
-    /// Each is a second in which a slot was not served, as happens on a machine without time.
+    /// Retry limit per request. Each rejection means that a slot was unavailable for a second,
+    /// which can happen on an overloaded machine.
     const REFUSALS_MAX: usize = 10;
     let (mut number, mut partings) = (0, 0);
     while !is_over.load(Ordering::Relaxed) {
@@ -385,7 +393,8 @@ fn write_until(
 
 #[test]
 fn no_request_fails_while_each_node_is_restarted_in_turn() {
-    /// It does not wait until others have made copies anew.
+    /// The node that drains only its primaries and does not wait for its replicas to be rebuilt
+    /// elsewhere.
     const FAST: &str = "c";
     let mut nodes = vec![start("a", &[])];
     nodes.push(start("b", &nodes.iter().collect::<Vec<_>>()));
@@ -394,7 +403,9 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
     nodes.push(Node::start(&fast).expect("it joins"));
     let is_whole = |seen: &ClusterSnapshot| replicated(seen, 3);
     await_all(&nodes.iter().collect::<Vec<_>>(), "two copies", is_whole);
-    // The map is ahead of the nodes. On a machine without time one that still takes up its slots may be taken for failed, which is no restart.
+    // The map is ahead of the nodes, so wait until they serve their slots. On an overloaded machine
+    // a node that is still taking up its slots may be declared failed, and the test would no longer
+    // cover a clean restart.
     let mut client = Client::connect(&nodes[0].http()[0]);
     for number in 0..50 {
         let line = format!("GET /v1/keys/none{number}");
@@ -448,7 +459,7 @@ fn a_node_that_leaves_ends_each_connection_with_an_answer() {
     let clients = lines.map(|_| Client::connect(address));
     assert!(second.hand_over(DEADLINE), "{:#?}", second.cluster());
     for (line, mut client) in lines.into_iter().zip(clients) {
-        // Two requests at once: only the last one's answer is the last.
+        // Of two pipelined requests, only the second response may close the connection.
         client.send(ask("HEAD /v1/keys/other") + &ask(line));
         let heads = [client.head(), client.head()];
         assert!(!says_so(&heads[0]) && says_so(&heads[1]), "{line}: {heads:?}");
@@ -474,7 +485,7 @@ fn who_was_let_in_last_by_a_node_that_leaves_is_answered() {
         while !is_closed() {
             std::thread::park_timeout(Duration::from_millis(1));
         }
-        // Its request comes when nobody is let in any more.
+        // The request arrives after the node has stopped accepting connections.
         last.send("HEAD /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n");
         let head = last.head();
         assert!(head.contains("\r\nconnection: close\r\n"), "{head}");
@@ -492,7 +503,7 @@ fn the_only_voter_of_two_leaves_a_cluster_that_goes_on() {
     await_all(&[&second], "the other has all", |cluster| {
         !cluster.nodes[0].is_alive && cluster.nodes[1].primaries == ALL
     });
-    // Who registers needs a majority of the voters.
+    // Registering a new node requires a quorum of voters.
     let third = start("c", &[&second]);
     await_all(&[&second, &third], "two copies again", |cluster| cluster.slots.replicated == ALL);
     third.stop();

@@ -1,4 +1,4 @@
-//! What RESP commands do over a connection: transactions, large values, the connections of others.
+//! Tests RESP commands over a socket: transactions, large values and client management.
 
 use std::io::Write;
 
@@ -6,7 +6,7 @@ use ringhold::Node;
 
 use super::{Client, send, settings, start};
 
-/// A command as an array of bulk strings.
+/// Encodes a command as a RESP array of bulk strings.
 fn command(words: &[&str]) -> String {
     let mut text = format!("*{}\r\n", words.len());
     for word in words {
@@ -26,7 +26,8 @@ fn a_transaction_is_executed_unless_a_watched_key_was_changed() {
     );
     other.check("GET a\r\n", "$-1\r\n");
     client.check("EXEC\r\n", "*3\r\n+OK\r\n:2\r\n$1\r\n2\r\n");
-    // Each change of the other makes the transaction fail: of the value, of the time to live, to absence, to presence.
+    // Any change by the other client aborts the transaction: a new value, a new TTL, deletion or
+    // creation of the key.
     for change in
         ["SET a 5", "EXPIRE a 100", "PERSIST a", "DEL a", "SET a 1", "FLUSHDB", "RENAME b a"]
     {
@@ -47,7 +48,7 @@ fn a_transaction_is_executed_unless_a_watched_key_was_changed() {
         "SET a 7\r\nEXEC\r\nGET a\r\n",
         "+QUEUED\r\n-EXECABORT Transaction discarded because of previous errors.\r\n$1\r\n1\r\n",
     );
-    // A client that goes leaves nothing watched.
+    // Disconnecting releases the client's watches.
     client.check("WATCH a b\r\n", "+OK\r\n");
     drop(client);
     other.await_info("total_watched_keys:0");
@@ -60,7 +61,7 @@ fn a_large_value_is_received_in_pages_and_comes_back_whole() {
     let mut client = Client::connect(&node.resp()[0]);
     let value: String = (0..3_000_000_u32).map(|idx| char::from(b'a' + (idx % 23) as u8)).collect();
     let set = command(&["SET", "k", &value, "EX", "100"]);
-    // In pieces of every kind: the head alone, a byte of the value, the rest, the options apart.
+    // Send in three pieces, split near the start of the value and inside the trailing options.
     let head = set.find("aaa").map_or(40, |_| 40).min(set.len());
     let (first, rest) = set.split_at(head);
     let (middle, last) = rest.split_at(rest.len() - 20);
@@ -80,7 +81,7 @@ fn a_large_value_is_received_in_pages_and_comes_back_whole() {
     client.expect(format!("{}endx\r\n", &value[value.len() - 1..]));
     client.check(&command(&["RENAME", "k", "l"]), "+OK\r\n");
     client.check(&command(&["STRLEN", "l"]), ":3000004\r\n");
-    // A condition that does not hold, and a command that follows in the same bytes.
+    // A failed `NX` condition, with another command pipelined in the same write.
     let refused = command(&["SET", "l", &value, "NX"]);
     client.check(&format!("{refused}{}", command(&["PING"])), "$-1\r\n+PONG\r\n");
     client.check(&command(&["SETEX", "m", "10", &value]), "+OK\r\n");
@@ -98,7 +99,8 @@ fn long_pieces_are_put_where_they_belong_in_a_value() {
     client.check(&command(&["SET", "k", "short"]), "+OK\r\n");
     client.check(&command(&["APPEND", "new", &piece(70_000, b'a')]), ":70000\r\n");
     let mut value = "short".to_owned();
-    // After a short value, after one in pages; over what is there, across its end, behind a gap.
+    // Append to a short value and to a paged value. Then overwrite inside the value, across its
+    // end, and after a gap.
     for len in [100_000, 70_000, 131_072] {
         let added = piece(len, b'a');
         value += &added;
@@ -122,7 +124,7 @@ fn long_pieces_are_put_where_they_belong_in_a_value() {
         let line = format!("POST /v1/keys/k:{verb}");
         assert_eq!(send(&mut http, &line, "If-Match: \"1\"\r\n", &added).0, 412);
         assert_eq!(send(&mut http, &line, "", &added).0, 204);
-        // The same by the way of a body without a length.
+        // Repeat with a chunked body, whose length is not known in advance.
         value.insert_str(if verb == "append" { value.len() } else { 0 }, &added);
         http.send(format!(
             "{line} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n{len:x}\r\n{added}\r\n0\r\n\r\n"
@@ -130,7 +132,7 @@ fn long_pieces_are_put_where_they_belong_in_a_value() {
         assert!(http.answer().0.starts_with("HTTP/1.1 204 "));
     }
     client.check(&command(&["GET", "k"]), &format!("${}\r\n{value}\r\n", value.len()));
-    // Over the limit: what is there stays, and the connection goes on.
+    // Exceeding the size limit leaves the value unchanged and the connection usable.
     let long = "x".repeat(8 << 20);
     client.check(
         &command(&["APPEND", "k", &long]),
@@ -144,7 +146,8 @@ fn long_pieces_are_put_where_they_belong_in_a_value() {
 fn large_values_that_never_end_take_no_more_than_their_share() {
     let node = start();
     let before = Client::connect(&node.resp()[0]).rss();
-    // Each asks for 8 MiB of the 16 MiB that unfinished values may have, and sends a little of it.
+    // Each client announces 8 MiB of the 16 MiB budget for partial values, and sends only a few
+    // bytes.
     let half_sent: Vec<Client> = (0..40)
         .map(|number| {
             let mut client = Client::connect(&node.resp()[0]);
@@ -344,7 +347,8 @@ fn how_an_entry_is_kept_can_be_asked() {
         ),
         ("OBJECT ENCODING\r\n", "-ERR wrong number of arguments for 'object|encoding' command\r\n"),
         ("OBJECT NOPE s\r\n", "-ERR unknown subcommand 'NOPE'. Try OBJECT HELP.\r\n"),
-        // Header (12), key and value in steps of 4; the table's part (12).
+        // The header (12 bytes), the key and value rounded up to a multiple of 4, and the entry's
+        // share of the table (12 bytes).
         ("MEMORY USAGE s\r\n", ":32\r\n"),
         ("MEMORY USAGE s SAMPLES 5\r\n", ":32\r\n"),
         ("MEMORY USAGE s SAMPLES\r\n", "-ERR syntax error\r\n"),
@@ -475,7 +479,7 @@ fn an_absent_key_stays_absent_when_its_database_is_cleared() {
     let mut client = Client::connect(&node.resp()[0]);
     let mut other = Client::connect(&node.resp()[0]);
     let execute = "MULTI\r\nPING\r\nEXEC\r\n";
-    // The braces put all of them into one slot.
+    // The hash tag puts all of these keys into one slot.
     client.check("SET {s}1 v\r\nWATCH {s}2\r\n", "+OK\r\n+OK\r\n");
     other.check("FLUSHDB\r\n", "+OK\r\n");
     client.check(execute, "+OK\r\n+QUEUED\r\n*1\r\n+PONG\r\n");

@@ -1,10 +1,10 @@
-//! What is handed over to the control plane, over a socket.
+//! Tests the HTTP routes that workers hand over to the control plane.
 
 use std::io::{Read as _, Write as _};
 
 use crate::{Client, send, start, with_password};
 
-/// Sends a request without a body and returns status and body.
+/// Sends a request without a body and returns the response status and body.
 #[track_caller]
 fn ask(client: &mut Client, line: &str) -> (u16, String) {
     client.send(format!("{line} HTTP/1.1\r\nHost: localhost\r\n\r\n"));
@@ -16,7 +16,8 @@ fn ask(client: &mut Client, line: &str) -> (u16, String) {
 fn a_connection_goes_on_after_it_was_handed_over() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    // The answers before it leave first; keys are served the same after it.
+    // Responses to earlier requests are sent before the hand-over, and key requests still work
+    // after it.
     client.send(
         "PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv\
          GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n\
@@ -198,7 +199,7 @@ fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
     let (status, _, made) = send(&mut client, "PUT /v1/ns/tenant", "", terms);
     assert_eq!(status, 201, "{made}");
     assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", terms).0, 200);
-    // Its keys are its own, and have its time to live.
+    // The namespace has its own keys, which get its default TTL.
     assert_eq!(send(&mut client, "PUT /v1/ns/tenant/keys/k", "", "v").0, 201);
     assert_eq!(ask(&mut client, "GET /v1/keys/k").0, 404);
     let (status, head, value) = send(&mut client, "GET /v1/ns/tenant/keys/k", "", "");
@@ -206,7 +207,8 @@ fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
     assert_eq!(send(&mut client, "PUT /v1/ns/tenant/keys/k?stale_for=5s", "", "v").0, 204);
     let (_, head, _) = send(&mut client, "GET /v1/ns/tenant/keys/k", "", "");
     assert!(head.contains("max-age=3") && head.contains("stale-while-revalidate=5"), "{head}");
-    // Four times the quota passes through it, large values and small ones, and the others keep theirs.
+    // Write four times the quota in large and small values. Keys in other namespaces must not be
+    // evicted.
     assert_eq!(send(&mut client, "PUT /v1/keys/mine", "", "mine").0, 201);
     let large = "x".repeat(200_000);
     for number in 0..300 {
@@ -223,15 +225,15 @@ fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
     let used_bytes = used(&mut client)["used_bytes"].as_u64().expect("a number");
     assert!((1 << 20..=16 << 20).contains(&used_bytes), "{used_bytes}");
     assert_eq!(ask(&mut client, "GET /v1/keys/mine").1, "mine");
-    // A value over the share of a shard is refused for good.
+    // A value larger than one shard's share of the quota is rejected permanently.
     let (status, _, problem) =
         send(&mut client, "PUT /v1/ns/tenant/keys/huge", "", &"x".repeat(5_000_000));
     assert!(status == 413, "{problem}");
-    // A smaller quota holds at once.
+    // A reduced quota takes effect immediately.
     let terms = "{\"quota\":9000000,\"eviction\":true}";
     assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", terms).0, 200);
     assert!(used(&mut client)["used_bytes"].as_u64().expect("a number") <= 9_000_000);
-    // Without eviction a full namespace refuses, and says that no retry helps.
+    // With eviction disabled, a full namespace rejects writes with a non-retryable error.
     let terms = "{\"quota\":9000000,\"eviction\":false}";
     assert_eq!(send(&mut client, "PUT /v1/ns/tenant", "", terms).0, 200);
     let full = (0..1000).find_map(|number| {
@@ -334,7 +336,8 @@ fn a_value_keeps_its_content_type_and_encoding() {
     let (_, head, _) = send(&mut client, "GET /v1/keys/k", "", "");
     assert!(head.contains("content-type: application/json\r\ncontent-encoding: br\r\n"), "{head}");
     assert!(head.contains("nosniff") && head.contains("sandbox"), "{head}");
-    // It stays with what is changed in place, large or not, and goes with what is replaced.
+    // The content type survives in-place updates of any size, and is reset when the value is
+    // replaced.
     assert_eq!(send(&mut client, "POST /v1/keys/k:append", "", &"x".repeat(100_000)).0, 204);
     assert!(send(&mut client, "GET /v1/keys/k", "", "").1.contains("application/json"));
     assert_eq!(
@@ -348,7 +351,7 @@ fn a_value_keeps_its_content_type_and_encoding() {
         204
     );
     assert!(send(&mut client, "GET /v1/keys/k", "", "").1.contains("application/octet-stream"));
-    // Chunked and large bodies take the other ways in.
+    // Chunked and large bodies take different code paths.
     client.send(
         "PUT /v1/keys/c HTTP/1.1\r\nHost: localhost\r\nContent-Type: text/css\r\n\
          Transfer-Encoding: chunked\r\n\r\n1\r\na\r\n0\r\n\r\n",
@@ -372,7 +375,7 @@ fn no_content_type_is_one_too_many() {
         let types = format!("Content-Type: text/x-{n}\r\nContent-Encoding: e{}\r\n", n % 2);
         assert_eq!(send(&mut client, &format!("PUT /v1/keys/t{n}"), &types, "1").0, 201);
     }
-    // It stays with what is changed, copied and renamed, over either protocol.
+    // The content type survives updates and renames over either protocol.
     let last = format!("t{}", count - 1);
     assert_eq!(send(&mut client, &format!("POST /v1/keys/{last}:incr"), "", "").0, 200);
     assert_eq!(send(&mut client, &format!("POST /v1/keys/{last}:append"), "", "2").0, 204);
@@ -410,7 +413,7 @@ fn every_route_that_is_described_is_served() {
             let responses = operation["responses"].as_object().expect("an object");
             assert!(responses.contains_key(status), "{line} answers {status}");
             if head.contains("text/event-stream") {
-                // It does not end.
+                // An event stream never ends, so continue on a new connection.
                 client = Client::connect(&node.http()[0]);
             }
             count += 1;
@@ -453,7 +456,7 @@ fn a_batch_of_too_many_operations_is_not_read_to_its_end() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
     let operation = "{\"op\":\"get\",\"key\":\"k\"}";
-    // What follows is no JSON, and is not looked at.
+    // The body is truncated JSON. The status is 413 because parsing stops at the operation limit.
     let body = format!("{{\"operations\":[{},", [operation; 1001].join(","));
     assert_eq!(send(&mut client, "POST /v1/batch", "", &body).0, 413);
     let body = format!("{{\"operations\":[{}]}}", [operation; 1000].join(","));
@@ -465,7 +468,7 @@ fn a_batch_of_too_many_operations_is_not_read_to_its_end() {
 fn a_batch_over_its_length_is_refused() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    // It is refused by its length, before its body.
+    // The `Content-Length` alone causes the rejection, before any body is sent.
     client.send(format!(
         "POST /v1/batch HTTP/1.1\r\nHost: localhost\r\nContent-Length: {}\r\n\r\n",
         (16 << 20) + 1
@@ -487,7 +490,8 @@ fn who_waited_for_a_fill_is_told_that_it_was_shared() {
     let (status, head, _) = send(&mut second, line, "", "");
     let is_shared = head.contains("cache-status: ringhold; fwd=miss; collapsed\r\n");
     assert!(status == 202 && is_shared, "{head}");
-    // Whether the second waits already when the fill comes is not to be seen: one of many tries is enough.
+    // The test cannot observe whether the second client is already waiting when the value is
+    // stored, so one success in many attempts is enough.
     let is_told = (0..1_000).any(|number| {
         let line = format!("POST /v1/keys/k{number}:fill-lease");
         assert_eq!(send(&mut first, &line, "", "").0, 201);
@@ -519,7 +523,8 @@ fn a_deletion_that_goes_on_can_be_cancelled() {
     }
     let mut client = Client::connect(&node.http()[0]);
     assert_eq!(ask(&mut client, "GET /livez").0, 200);
-    // In one packet: the second is there before the first is done.
+    // Send both requests in one packet, so that the cancellation arrives before the deletion
+    // finishes.
     client.send(
         "DELETE /v1/keys?all=true HTTP/1.1\r\nHost: localhost\r\nPrefer: respond-async\r\n\r\n\
          DELETE /v1/cluster/operations/test-7380-1 HTTP/1.1\r\nHost: localhost\r\n\r\n",
@@ -551,7 +556,8 @@ fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
         )
     };
     let chunk = |len: usize| format!("{len:x}\r\n{}\r\n", "v".repeat(len));
-    // Each of them may become 8 MiB long, so all of them would be far over what is gathered.
+    // Each value may grow to 8 MiB, so together they could far exceed the budget for buffered
+    // bodies.
     let mut halves: Vec<Client> = (0..30).map(|_| Client::connect(address)).collect();
     for (number, client) in halves.iter_mut().enumerate() {
         client.send(head(&format!("half{number}")) + &chunk(70_000));
@@ -566,7 +572,7 @@ fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
         assert!(client.answer().0.starts_with("HTTP/1.1 201 "));
     }
     assert_eq!(ask(&mut client, "GET /v1/keys/half7").1, "v".repeat(70_000) + "ww");
-    // One over the limit is refused in the middle; one that is given up gives its room back.
+    // A value over the size limit is rejected mid-stream. An abandoned upload releases its memory.
     let used = |client: &mut Client| -> u64 {
         let text = ask(client, "GET /v1/node").1;
         let node: serde_json::Value = serde_json::from_str(&text).expect("JSON");
@@ -584,7 +590,7 @@ fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
     drop(gone);
     assert!((0..100_000).any(|_| used(&mut client) <= before), "it is given back");
     assert_eq!(ask(&mut client, "GET /v1/keys/gone").0, 404);
-    // What all of them may take together is bounded, and who finds no room is told to come again.
+    // Total upload memory is limited. A client that exceeds the limit gets a 503 and can retry.
     let before = used(&mut client);
     let mut many: Vec<Client> = (0..2).map(|_| Client::connect(address)).collect();
     for client in &mut many {
@@ -603,12 +609,12 @@ fn a_value_over_http2_goes_into_pages_too() {
     let node = start();
     let mut two = Client::connect(&node.http()[0]);
     two.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0");
-    // The node's windows hold once its settings are acknowledged.
+    // The node's flow-control windows apply once its SETTINGS frame is acknowledged.
     let mut head = [0; 9];
     two.stream.read_exact(&mut head).expect("settings come first");
     two.stream.read_exact(&mut vec![0; usize::from(head[2])]).expect("they are short");
     two.send(b"\0\0\0\x04\x01\0\0\0\0");
-    // PUT http://localhost/v1/keys/k, without a length.
+    // HEADERS frame for `PUT http://localhost/v1/keys/two`, without a content length.
     two.send(b"\0\0\x1f\x01\x04\0\0\0\x01\x42\x03PUT\x86\x41\x09localhost\x44\x0c/v1/keys/two");
     let mut sent = 0;
     for number in 0..10_u8 {
@@ -663,7 +669,8 @@ fn what_cannot_be_read_of_a_connection_that_was_handed_over_is_told_as_a_problem
         (format!("GET /<{{}}> HTTP/1.1\r\n{host}\r\n"), 400, "malformed-request"),
     ] {
         let mut client = Client::connect(&node.http()[0]);
-        // One answer more must leave before, and nothing be done with what follows.
+        // Earlier responses must be sent before the error, and the request after the bad one must
+        // not run.
         client.send(format!("GET /livez HTTP/1.1\r\n{host}\r\nGET /openapi.json HTTP/1.1\r\n{host}\r\n{bad}DELETE /v1/keys?all=true HTTP/1.1\r\n{host}\r\n"));
         assert_eq!(client.answer().1, b"ok\n");
         assert!(client.answer().1.starts_with(b"{"), "{code}");
@@ -675,7 +682,7 @@ fn what_cannot_be_read_of_a_connection_that_was_handed_over_is_told_as_a_problem
         assert!(problem.contains(&format!("\"code\":\"{code}\"")), "{problem}");
         assert_eq!(client.rest(), "", "{code}");
     }
-    // Messages are told apart however many come at once.
+    // Message boundaries are found correctly however many requests are pipelined.
     let mut client = Client::connect(&node.http()[0]);
     let chunked = format!(
         "PUT /v1/keys/c HTTP/1.1\r\n{host}Transfer-Encoding: chunked\r\n\r\n6;x=y\r\nGET / \r\n0\r\nA: b\r\n\r\n"
@@ -714,13 +721,14 @@ fn who_takes_no_byte_of_an_answer_is_let_go() {
     assert_eq!(ask(&mut client, "GET /livez").0, 200);
     let get = "GET /v1/keys/big HTTP/1.1\r\nHost: localhost\r\n\r\n";
     client.send(get.repeat(3));
-    // Over HTTP/2 it is the client's window that has no room, while it goes on to answer pings.
+    // Over HTTP/2, the client stalls with a zero flow-control window while its pings keep the
+    // connection active.
     let mut two = Client::connect(&node.http()[0]);
     two.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\0\0");
     two.send(b"\0\0\x0e\x01\x05\0\0\0\x01\x82\x84\x86\x41\x09localhost");
     let mut resp = Client::connect(&node.resp()[0]);
     let is_alone = (0..100_000).any(|_| {
-        // An error means that it was let go.
+        // A write error means that the node has closed the connection.
         drop(two.stream.write_all(b"\0\0\x08\x06\0\0\0\0\0pingpong"));
         resp.info().lines().any(|line| line == "ringhold_connections:1")
     });
@@ -731,7 +739,7 @@ fn who_takes_no_byte_of_an_answer_is_let_go() {
     node.stop();
 }
 
-/// The name of a sample and what stands between its braces.
+/// Splits a metric sample into its name and the label text between the braces.
 fn name_and_labels(sample: &str) -> (&str, &str) {
     match sample.split_once('{') {
         Some((name, labels)) => (name, labels.strip_suffix('}').expect("braces are closed")),

@@ -1,4 +1,5 @@
-//! Many clients at once: served with one system call for many where the system has it, or with a call each.
+//! Tests many concurrent clients, with batched socket calls (`io_uring`, where available) and with
+//! one system call per client.
 
 use std::io::Read as _;
 use std::net::Shutdown;
@@ -8,17 +9,18 @@ use ringhold::settings::IoUring;
 
 use crate::{Client, settings};
 
-/// More than are served with one call.
+/// Number of clients, chosen to exceed one `io_uring` batch.
 const CLIENTS: usize = 70;
 
-/// How much each sends at once, in bytes: a small request, as much as is received of one client with others, a little less
-/// and more, and more than a read takes.
+/// Request sizes in bytes: small ones, the per-client receive size of a batch, one byte less and
+/// one more than that, and more than a single read returns.
 const LENGTHS: [usize; 6] = [40, 16 * 1024, 16 * 1024 - 1, 2_000, 16 * 1024 + 1, 70_000];
 
-/// An `ECHO` of `len` bytes, with the answer to it.
+/// Returns an `ECHO` request of about `len` bytes and its expected reply.
 fn echo(len: usize, mark: &str) -> (String, String) {
     let frame = |text: &str| format!("${}\r\n{text}\r\n", text.len());
-    // The length is written with as many digits as it takes.
+    // The length prefix has a variable number of digits, so search for the longest payload that
+    // fits.
     let room = (0..len).rev().find(|room| 16 + format!("${room}\r\n").len() + room <= len);
     let text = frame(
         &mark
@@ -45,7 +47,7 @@ fn each_of_many_clients_gets_its_own_answers_in_their_order() {
                 let len = LENGTHS[(round + number) % LENGTHS.len()];
                 let (request, answer) = echo(len, &format!("{number}/{round}"));
                 let requests = [request.as_str(), "PING\r\n", request.as_str()].concat();
-                // What a client sends is torn anywhere.
+                // Split the requests at varying offsets.
                 let (first, rest) = requests.split_at(len * (round % 5) / 2);
                 client.send(first);
                 rests.push(rest.to_owned());
@@ -63,7 +65,8 @@ fn each_of_many_clients_gets_its_own_answers_in_their_order() {
     }
 }
 
-/// Every third client leaves without a look at its answer; the others say that nothing more will come, and get theirs.
+/// Disconnects all clients. Every third one closes without reading its reply. The others shut down
+/// their write side and must still receive theirs.
 fn part(mut clients: Vec<Client>) {
     for (number, client) in clients.iter_mut().enumerate() {
         client.send(echo(LENGTHS[number % LENGTHS.len()], &number.to_string()).0);

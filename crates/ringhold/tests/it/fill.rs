@@ -1,4 +1,5 @@
-//! Fill leases: one caller computes what is missing, the others wait for it or read what is stale.
+//! Tests fill leases: one caller computes a missing value while the others wait for it or read the
+//! stale value.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +19,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     let number = lease(&head).expect("a lease has a number");
     let (status, head, _) = send(&mut second, ask_lease, "", "");
     assert!(status == 202 && head.contains("retry-after: 1"), "{head}");
-    // One waits on the node while the other fills.
+    // The second client waits on the node while the first one stores the value.
     second.send(format!(
         "{ask_lease} HTTP/1.1\r\nHost: localhost\r\nPrefer: wait=20\r\nContent-Length: 0\r\n\r\n"
     ));
@@ -30,7 +31,8 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     let (head, body) = second.answer();
     assert!(head.starts_with("HTTP/1.1 200 ") && body == b"filled", "{head}");
     assert!(head.contains("cache-control: max-age=35") || head.contains("max-age=3600"), "{head}");
-    // A lease ends with its fill, and with a deletion, of a missing key as well.
+    // A lease ends when the value is stored, or when the key is deleted, even if the key does not
+    // exist.
     assert_eq!(send(&mut first, "PUT /v1/keys/k", &right, "again").0, 412);
     for line in ["POST /v1/keys/gone:fill-lease", "POST /v1/keys/other:fill-lease"] {
         let (status, head, _) = send(&mut first, line, "", "");
@@ -43,7 +45,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
         assert_eq!(send(&mut first, &format!("PUT /v1/keys/{key}"), &fields, "old").0, 412);
         assert_eq!(send(&mut first, &format!("GET /v1/keys/{key}"), "", "").0, 404);
     }
-    // What is stale is renewed by one and read by the others meanwhile.
+    // One client refreshes a stale value while the others keep reading it.
     let line = "PUT /v1/keys/stale?ttl=1ms&stale_for=1h";
     assert_eq!(send(&mut first, line, "", "old").0, 201);
     let line = "POST /v1/keys/stale:fill-lease";
@@ -51,7 +53,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     assert!(granted.is_some(), "it turns stale");
     let (status, head, body) = send(&mut second, line, "", "");
     assert!(status == 200 && body == "old" && head.contains("ringhold; hit; ttl=-"), "{head}");
-    // So is what is fresh, for who asks early enough.
+    // A fresh value is refreshed the same way if it expires within the `early` window.
     let line = "POST /v1/keys/early:fill-lease";
     assert_eq!(send(&mut first, "PUT /v1/keys/early?ttl=1h", "", "old").0, 201);
     assert_eq!(send(&mut first, &format!("{line}?early=59m"), "", "").0, 200);
@@ -60,7 +62,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     let (status, _, body) = send(&mut second, &format!("{line}?early=1h"), "", "");
     assert_eq!((status, &*body), (200, "old"));
     assert_eq!(send(&mut first, &format!("{line}?early=soon"), "", "").0, 400);
-    // A lease that nobody uses ends by its time.
+    // An unused lease expires.
     let line = "POST /v1/keys/slow:fill-lease?fill_within=1ms";
     assert_eq!(send(&mut first, line, "", "").0, 201);
     let again = (0..100_000).find(|_| send(&mut second, line, "", "").0 == 201);
