@@ -19,11 +19,11 @@ const LEN: usize = 8_000_000;
 /// Starts a two-node cluster with enough memory for large values.
 fn pair() -> [Node; 2] {
     let start = |name, join: &[&Node]| {
-        Node::start(&Settings { memory: 1 << 30, ..named(name, join) }).expect("it starts")
+        Node::start(&Settings { memory: 1 << 30, ..named(name, join) }).expect("the node starts")
     };
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     [first, second]
 }
 
@@ -35,7 +35,7 @@ fn fill(client: &mut Client, key: &str, len: usize) {
 fn expect_value(client: &mut Client, len: usize) {
     assert_eq!(client.line(), format!("${len}"));
     let mut value = (&client.stream).take(len as u64 - 1);
-    io::copy(&mut value, &mut io::sink()).expect("the node answers");
+    io::copy(&mut value, &mut io::sink()).expect("the node replies");
     client.expect("x\r\n");
 }
 
@@ -90,7 +90,7 @@ fn a_transaction_on_several_nodes_reads_no_more_than_a_reply_may_have() {
     for node in &nodes {
         let info = resp(node).info();
         let hits = info.lines().find_map(|line| line.strip_prefix("keyspace_hits:"));
-        let hits: usize = hits.expect("it is there").parse().expect("a number");
+        let hits: usize = hits.expect("INFO has keyspace_hits").parse().expect("a number");
         assert!(hits < COUNT / 2, "{hits} values were read");
     }
     nodes.into_iter().for_each(Node::stop);
@@ -99,9 +99,9 @@ fn a_transaction_on_several_nodes_reads_no_more_than_a_reply_may_have() {
 #[test]
 fn who_takes_no_answers_of_another_node_does_not_keep_their_room() {
     let idle_timeout = Duration::from_secs(2);
-    let first = Node::start(&Settings { idle_timeout, ..named("a", &[]) }).expect("it starts");
+    let first = Node::start(&Settings { idle_timeout, ..named("a", &[]) }).expect("the node starts");
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let ([big], mut client) = (keys_of(&second), resp(&first));
     fill(&mut client, &big, LEN);
     client.send(format!("GET {big}\r\n").repeat(20));

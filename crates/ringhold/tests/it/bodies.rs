@@ -30,9 +30,9 @@ fn who_announces_much_and_sends_little_keeps_nobody_waiting() {
 /// stream ID.
 fn frame(client: &mut Client) -> (u8, u8, u8) {
     let mut head = [0; 9];
-    client.stream.read_exact(&mut head).expect("a frame comes");
+    client.stream.read_exact(&mut head).expect("a frame header arrives");
     let len = usize::from(head[1]) << 8 | usize::from(head[2]);
-    client.stream.read_exact(&mut vec![0; len]).expect("it is whole");
+    client.stream.read_exact(&mut vec![0; len]).expect("the whole payload arrives");
     (head[3], head[4], head[8])
 }
 

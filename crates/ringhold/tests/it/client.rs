@@ -24,7 +24,7 @@ pub(crate) fn run<T>(work: impl Future<Output = T>) -> T {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     // Longer than any timeout inside `work`, because those give more useful failure messages.
     let within = async { tokio::time::timeout(6 * DEADLINE, work).await };
-    runtime.expect("there are threads").block_on(within).expect("it ends in time")
+    runtime.expect("the runtime starts").block_on(within).expect("the test finishes in time")
 }
 
 fn addresses(nodes: &[Node]) -> Vec<String> {
@@ -40,7 +40,7 @@ pub(crate) const BOTH: [Transport; 2] = [Transport::Http, Transport::Resp];
 
 pub(crate) async fn connect_over(transport: Transport, nodes: &[Node]) -> Client {
     let builder = Client::builder().transport(transport);
-    builder.connect(addresses(nodes)).await.expect("they are there")
+    builder.connect(addresses(nodes)).await.expect("the client connects")
 }
 
 pub(crate) fn text(value: Option<impl AsRef<[u8]>>) -> Option<String> {
@@ -65,7 +65,7 @@ fn every_method_does_what_it_says() {
 #[test]
 fn every_method_does_the_same_without_a_connection() {
     let node = start();
-    run(each_method(&node.client())).expect("nothing fails");
+    run(each_method(&node.client())).expect("no request fails");
     node.stop();
 }
 
@@ -81,7 +81,7 @@ impl Codec for Second {
     }
 
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-        let json = bytes.strip_prefix(b"2:").ok_or("it is of another format")?;
+        let json = bytes.strip_prefix(b"2:").ok_or("unknown format version")?;
         Json::decode(json).map_err(|error| error.to_string())
     }
 }
@@ -96,7 +96,7 @@ async fn typed_values(client: &Client) -> Result<(), ClientError> {
     let coded = client.coded::<Second>().get::<String>("coded").await?;
     assert_eq!(coded.as_deref(), Some("text"));
     let wrong = client.coded::<Second>().get::<(String, u8)>("typed").await;
-    assert!(matches!(&wrong, Err(ClientError::Value { why }) if why == "it is of another format"));
+    assert!(matches!(&wrong, Err(ClientError::Value { why }) if why == "unknown format version"));
     Ok(())
 }
 
@@ -114,8 +114,8 @@ async fn empty_values(client: &Client) -> Result<(), ClientError> {
     client.set("empty", "").await?;
     let nothing = || async { Ok::<Option<Vec<u8>>, String>(None) };
     let loaded = client.get_or_load("absent", nothing).absent_for(DEADLINE).await;
-    assert_eq!(loaded.expect("it says that there is none"), None);
-    let loaded = client.get_or_load("empty", nothing).await.expect("it is there");
+    assert_eq!(loaded.expect("the loader reports a miss"), None);
+    let loaded = client.get_or_load("empty", nothing).await.expect("the key exists");
     assert_eq!(text(loaded).as_deref(), Some(""));
     for (key, expected) in [("empty", Some("")), ("absent", None)] {
         assert_eq!(text(client.get(key).await?).as_deref(), expected);
@@ -149,12 +149,12 @@ async fn each_method(client: &Client) -> Result<(), ClientError> {
     let count = client.incr("hour", 1).initial(10).ttl(DEADLINE).await?;
     assert!(count == 11 && client.entry("hour").await?.is_some_and(|entry| entry.ttl.is_some()));
     client.set_many_for([("short:1", "x")], DEADLINE).await?;
-    let entry = client.entry("short:1").await?.expect("it lives");
+    let entry = client.entry("short:1").await?.expect("the entry exists");
     assert!(entry.ttl.is_some() && !client.delete_version("short:1", Version(1)).await?);
     assert!(client.delete_version("short:1", entry.version).await?);
     assert!(!client.touch("none", DEADLINE).await? && client.touch("n", DEADLINE).await?);
     client.set("short", "x").ttl(Duration::from_secs(90)).stale_for(DEADLINE).await?;
-    let entry = client.entry("short").await?.expect("it lives");
+    let entry = client.entry("short").await?.expect("the entry exists");
     assert!(
         entry.ttl.is_some_and(|ttl| (60..90).contains(&ttl.as_secs())) && !entry.is_stale,
         "{entry:?}"
@@ -169,7 +169,7 @@ async fn each_method(client: &Client) -> Result<(), ClientError> {
     let first = client.incr("first", i64::MAX).initial(1).await;
     assert_eq!(code(first), "overflow");
     client.set("stale", "x").ttl(Duration::from_millis(1)).stale_for(DEADLINE).await?;
-    while !client.entry("stale").await?.expect("it is kept").is_stale {}
+    while !client.entry("stale").await?.expect("the stale entry is retained").is_stale {}
     typed_values(client).await?;
     empty_values(client).await?;
     let other = client.namespace("db1");
@@ -179,7 +179,7 @@ async fn each_method(client: &Client) -> Result<(), ClientError> {
     let refused = client.incr("typed", 1).await;
     assert!(refused.is_err_and(|error| error.to_string().contains("not-an-integer")));
     let large = client.set("large", &vec![b'x'; 9 << 20]).await;
-    let large = large.expect_err("it is too large").to_string();
+    let large = large.expect_err("the value is too large").to_string();
     assert!(large.contains("value-too-large"), "{large}");
     let long = vec![b'y'; 8 << 20];
     client.set("long", &long).await?;
@@ -219,7 +219,7 @@ fn many_keys(nodes: &[Node], transport: Transport) {
         assert_eq!(left, [None, Some("k:2".to_owned())]);
         Ok::<(), ClientError>(())
     })
-    .expect("nothing fails");
+    .expect("no request fails");
 }
 
 #[test]
@@ -310,7 +310,7 @@ fn count_during(
                     Counting::Here(client) => client,
                     Counting::Over(transport) => {
                         let builder = Client::builder().transport(transport);
-                        builder.connect(seeds).await.expect("they are there")
+                        builder.connect(seeds).await.expect("the client connects")
                     }
                 };
                 let tasks: Vec<_> = (0..8)
@@ -320,7 +320,7 @@ fn count_during(
                 for (name, task) in tasks.into_iter().enumerate() {
                     let [least, most] = task.await.expect("no request fails");
                     let keys = (0..50).map(|turn| format!("count:{name}:{turn}"));
-                    let counted = client.get_many(keys).await.expect("they are read");
+                    let counted = client.get_many(keys).await.expect("the counters are read");
                     let sum = counted.into_iter().map(|value| {
                         text(value).map_or(0, |value| value.parse::<i64>().expect("a number"))
                     });
@@ -333,7 +333,7 @@ fn count_during(
         });
         trouble(nodes);
         is_over.store(true, Ordering::Relaxed);
-        clients.join().expect("it ends")
+        clients.join().expect("the client thread finishes")
     })
 }
 
@@ -365,13 +365,13 @@ fn come_and_go(transport: Transport, addresses: Addresses) {
     let in_doubt = count_during(&mut nodes, Counting::Over(transport), |nodes| {
         for name in ["d", "e", "f"] {
             let old = nodes.remove(0);
-            assert!(old.hand_over(DEADLINE), "the others take over");
+            assert!(old.hand_over(DEADLINE), "the hand-over completes");
             let mut settings = named(name, &[&nodes[0]]);
             if addresses == Addresses::Kept {
                 (settings.http, settings.resp) = (old.http().to_vec(), old.resp().to_vec());
             }
             old.stop();
-            nodes.push(Node::start(&settings).expect("it starts"));
+            nodes.push(Node::start(&settings).expect("the node starts"));
             let all: Vec<&Node> = nodes.iter().collect();
             await_all(&all, "three nodes again", |seen| replicated(seen, 3));
         }
@@ -393,7 +393,7 @@ fn who_reads_a_kept_value_all_the_time_lets_others_have_their_turn() {
     let node = start();
     let address = node.http()[0].to_string();
     let client = async { Client::builder().near("", DEADLINE).connect([address]).await };
-    let_others_have_their_turn(&node, async { client.await.expect("it is there") });
+    let_others_have_their_turn(&node, async { client.await.expect("the client connects") });
     node.stop();
 }
 
@@ -406,20 +406,20 @@ fn let_others_have_their_turn(node: &Node, client: impl Future<Output = Client> 
                 let asking = async {
                     loop {
                         if is_write {
-                            client.set("k", "v").await.expect("there is room");
+                            client.set("k", "v").await.expect("the write succeeds");
                         } else {
-                            client.get("k").await.expect("it is there");
+                            client.get("k").await.expect("the read succeeds");
                         }
                     }
                 };
                 let over = tokio::time::timeout(Duration::from_millis(20), asking).await;
-                assert!(over.is_err(), "it never ends");
+                assert!(over.is_err(), "only the timeout ends the loop");
             }
         });
     });
-    let asked = asked.expect("there are threads");
-    await_all(&[node], "the loops are left", |_| asked.is_finished());
-    asked.join().expect("nothing fails");
+    let asked = asked.expect("the thread starts");
+    await_all(&[node], "the request loops time out", |_| asked.is_finished());
+    asked.join().expect("no request fails");
 }
 
 #[test]
@@ -427,19 +427,19 @@ fn another_cluster_at_the_address_of_the_one_before_is_followed() {
     let old = start();
     run(async {
         let client = connect(std::slice::from_ref(&old)).await;
-        client.set("k", "old").await.expect("there is room");
+        client.set("k", "old").await.expect("the write succeeds");
         let settings = Settings { http: old.http().to_vec(), ..named("new", &[]) };
         old.stop();
-        let new = Node::start(&settings).expect("it starts");
-        assert_eq!(client.get("k").await.expect("it answers"), None, "that was another cluster's");
-        client.set("k", "new").await.expect("there is room");
+        let new = Node::start(&settings).expect("the node starts");
+        assert_eq!(client.get("k").await.expect("the new node responds"), None, "the key belonged to the old cluster");
+        client.set("k", "new").await.expect("the write succeeds");
         // The client can only discover a node that joins if it now follows the new cluster's map.
-        let other = Node::start(&named("other", &[&new])).expect("it is let in");
+        let other = Node::start(&named("other", &[&new])).expect("the node joins");
         let address = other.http()[0].to_string();
         while !(0..50).any(|number| client.locate(format!("k{number}"))[0] == address) {
             tokio::task::yield_now().await;
         }
-        assert_eq!(text(client.get("k").await.expect("it is asked")).as_deref(), Some("new"));
+        assert_eq!(text(client.get("k").await.expect("the read succeeds")).as_deref(), Some("new"));
         [new, other].into_iter().for_each(Node::stop);
     });
 }
@@ -458,7 +458,7 @@ fn nothing_that_this_process_wrote_is_lost_when_another_node_dies() {
     let mut nodes = Vec::from(trio());
     let client = nodes[0].client();
     lose_one(&mut nodes, Counting::Here(client.clone()));
-    await_all(&[&nodes[0], &nodes[1]], "two copies again", |seen| replicated(seen, 2));
+    await_all(&[&nodes[0], &nodes[1]], "two replicas of every slot again", |seen| replicated(seen, 2));
     let (stopped, other) = (nodes.remove(0), nodes.remove(0));
     // Each remaining node owns half of the keys and forwards requests for the other half.
     run(async {
@@ -470,9 +470,9 @@ fn nothing_that_this_process_wrote_is_lost_when_another_node_dies() {
         }
         Ok::<(), ClientError>(())
     })
-    .expect("nothing fails");
+    .expect("no request fails");
     stopped.stop();
-    let error = run(client.get("k1")).expect_err("nobody is there");
+    let error = run(client.get("k1")).expect_err("the node has stopped");
     assert!(error.to_string().contains("has stopped"), "{error}");
     other.stop();
 }
@@ -482,7 +482,7 @@ fn lose_one(nodes: &mut Vec<Node>, counting: Counting) {
     count_during(nodes, counting, |nodes| {
         nodes.remove(1).abandon();
         let all: Vec<&Node> = nodes.iter().collect();
-        await_all(&all, "the others serve all slots", |seen| {
+        await_all(&all, "the surviving nodes serve all slots", |seen| {
             let living = seen.nodes.iter().filter(|node| node.is_alive);
             living.count() == 2 && seen.slots.served == usize::from(SLOTS)
         });
@@ -502,7 +502,7 @@ fn stop_waiting(node: &Node, transport: Transport) {
     run(async {
         let client = connect_over(transport, std::slice::from_ref(node)).await;
         let keys: Vec<String> = (0..200).map(|number| format!("k{number}")).collect();
-        client.set_many(keys.iter().map(|key| (key, key))).await.expect("they are stored");
+        client.set_many(keys.iter().map(|key| (key, key))).await.expect("the keys are stored");
         for round in 0..50 {
             for (idx, key) in keys.iter().enumerate() {
                 let mut read = pin!(client.get(key));
@@ -510,7 +510,7 @@ fn stop_waiting(node: &Node, transport: Transport) {
                     // Send the request, then drop the future before the reply arrives.
                     drop(tokio::time::timeout(Duration::ZERO, read).await);
                 } else {
-                    let value = read.as_mut().await.expect("it is answered");
+                    let value = read.as_mut().await.expect("the read succeeds");
                     assert_eq!(text(value).as_ref(), Some(key));
                 }
             }
@@ -521,9 +521,9 @@ fn stop_waiting(node: &Node, transport: Transport) {
 #[test]
 fn who_cannot_be_asked_is_named_with_the_reason() {
     let free = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let closed = free.local_addr().expect("it has one").to_string();
+    let closed = free.local_addr().expect("the listener has an address").to_string();
     drop(free);
-    let error = run(Client::connect([&*closed, "a b"])).expect_err("nobody is there");
+    let error = run(Client::connect([&*closed, "a b"])).expect_err("no node is reachable");
     assert!(matches!(&error, ClientError::Unreachable { tried } if tried.len() == 2), "{error:?}");
     let text = error.to_string();
     assert!(text.contains(&closed) && text.contains("refused") && text.contains("a b"), "{text}");
@@ -531,7 +531,7 @@ fn who_cannot_be_asked_is_named_with_the_reason() {
     assert!(run(Client::connect(none)).is_err());
     let node = with_password("client");
     let address = node.http()[0].to_string();
-    let error = run(Client::connect([&*address])).expect_err("it wants a password");
+    let error = run(Client::connect([&*address])).expect_err("the node requires a password");
     assert!(matches!(&error, ClientError::Refused(Problem { status: 401, .. })), "{error:?}");
     for transport in BOTH {
         run(async {
@@ -541,9 +541,9 @@ fn who_cannot_be_asked_is_named_with_the_reason() {
             // clients.
             client.set("k", &vec![b'v'; 200_000]).await
         })
-        .expect("it is let in");
+        .expect("the password is accepted");
         let builder = Client::builder().password("wrong").transport(transport);
-        let error = run(builder.connect([&*address])).expect_err("it is no password");
+        let error = run(builder.connect([&*address])).expect_err("the password is wrong");
         assert!(matches!(&error, ClientError::Refused(Problem { status: 401, .. })), "{error:?}");
     }
     node.stop();
@@ -553,13 +553,13 @@ fn who_cannot_be_asked_is_named_with_the_reason() {
 fn who_cannot_be_asked_over_resp_is_named_with_what_to_do() {
     let builder = || Client::builder().transport(Transport::Resp);
     let without = |settings| Settings { resp: Vec::new(), ..settings };
-    let first = Node::start(&without(crate::settings())).expect("it starts");
+    let first = Node::start(&without(crate::settings())).expect("the node starts");
     let error = run(builder().connect(addresses(std::slice::from_ref(&first))));
-    let error = error.expect_err("it speaks no RESP").to_string();
+    let error = error.expect_err("the node has no RESP listener").to_string();
     assert!(error.contains("start it with --resp"), "{error}");
     // The keys of a node without a RESP listener are reached through another node.
-    let second = Node::start(&named("b", &[&first])).expect("it starts");
-    await_all(&[&first, &second], "two copies", |seen| replicated(seen, 2));
+    let second = Node::start(&named("b", &[&first])).expect("the node starts");
+    await_all(&[&first, &second], "two replicas of every slot", |seen| replicated(seen, 2));
     let nodes = [first, second];
     run(async {
         let client = builder().connect(addresses(&nodes)).await?;
@@ -569,20 +569,20 @@ fn who_cannot_be_asked_over_resp_is_named_with_what_to_do() {
         assert!(values.iter().all(Option::is_some));
         Ok::<(), ClientError>(())
     })
-    .expect("nothing fails");
+    .expect("no request fails");
     nodes.into_iter().for_each(Node::stop);
     // The RESP port is closed. Nothing was sent, so the write is not in doubt.
     let free = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let closed = free.local_addr().expect("it has one").to_string();
+    let closed = free.local_addr().expect("the listener has an address").to_string();
     drop(free);
     let nodes = format!(r#"[{{"id":1,"alive":true,"http":["HERE"],"resp":["{closed}"]}}]"#);
     let address = impostor(&format!(r#"{{"index":1,"id":"x","nodes":{nodes}}}"#), "");
     let error = run(async {
         let builder = builder().timeout(Duration::from_millis(300));
-        let client = builder.connect([address]).await.expect("it says that it is a node");
+        let client = builder.connect([address]).await.expect("the mock serves a map");
         client.set("k", "v").await
     });
-    let error = error.expect_err("nobody is there");
+    let error = error.expect_err("the RESP port is closed");
     assert!(matches!(&error, ClientError::Unreachable { .. }), "{error:?}");
     let why = format!("RESP at {closed}, which has to be open for Transport::Resp");
     assert!(error.to_string().contains(&why), "{error}");
@@ -592,7 +592,7 @@ fn who_cannot_be_asked_over_resp_is_named_with_what_to_do() {
 fn a_password_is_needed_for_the_keys_of_every_node_and_not_in_its_process() {
     let first = with_password("first");
     let second = start_with_password(named("b", &[&first]), "second");
-    await_all(&[&first, &second], "two copies", |seen| replicated(seen, 2));
+    await_all(&[&first, &second], "two replicas of every slot", |seen| replicated(seen, 2));
     let mut stranger = crate::Client::connect(&first.http()[0]);
     for number in 0..40 {
         for line in [format!("PUT /v1/keys/k{number}"), format!("GET /v1/keys/k{number}")] {
@@ -608,7 +608,7 @@ fn a_password_is_needed_for_the_keys_of_every_node_and_not_in_its_process() {
         }
         Ok::<(), ClientError>(())
     })
-    .expect("nothing fails");
+    .expect("no request fails");
     [first, second].into_iter().for_each(Node::stop);
 }
 
@@ -627,19 +627,19 @@ fn impostor(map: &str, then: &'static str) -> String {
 /// Starts a mock node that serves `map` and passes the connection of any other request to `then`.
 fn impostor_that(map: &str, mut then: impl FnMut(TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let address = listener.local_addr().expect("it has one").to_string();
+    let address = listener.local_addr().expect("the listener has an address").to_string();
     let map = map.replace("HERE", &address);
     std::thread::Builder::new()
         .spawn(move || {
             for stream in listener.incoming() {
                 let Ok(mut stream) = stream else { return };
-                let mut lines = BufReader::new(stream.try_clone().expect("it is open"));
+                let mut lines = BufReader::new(stream.try_clone().expect("the socket can be cloned"));
                 let mut first = String::new();
                 drop(lines.read_line(&mut first));
                 if first.contains("/v1/cluster") { say(&mut stream, &map) } else { then(stream) }
             }
         })
-        .expect("there are threads");
+        .expect("the thread starts");
     address
 }
 
@@ -662,10 +662,10 @@ fn a_read_that_one_node_holds_is_answered_by_another() {
     let slow = impostor_that(&map, move |stream| drop(held.send(stream)));
     run(async {
         let builder = Client::builder().hedge_after(Duration::from_millis(20));
-        let client = builder.timeout(DEADLINE).connect([slow]).await.expect("it has a map");
+        let client = builder.timeout(DEADLINE).connect([slow]).await.expect("the mock serves a map");
         let mut connections = Vec::new();
         for number in 0.. {
-            let value = client.get(format!("k{number}")).await.expect("one of them answers");
+            let value = client.get(format!("k{number}")).await.expect("one of the nodes responds");
             assert_eq!(text(value).as_deref(), Some("v"));
             connections.extend(asked.try_iter());
             if !connections.is_empty() {
@@ -683,7 +683,7 @@ fn a_write_that_nobody_answers_is_unknown_and_a_read_is_asked_again() {
         run(async {
             let within = Duration::from_millis(300);
             let builder = Client::builder().transport(transport).timeout(within);
-            let client = builder.connect([&*address]).await.expect("it says that it is a node");
+            let client = builder.connect([&*address]).await.expect("the mock serves a map");
             let write = client.set("k", "v").await;
             assert!(matches!(&write, Err(ClientError::Unknown { node, .. }) if *node == address));
             let read = client.get("k").await;
@@ -691,7 +691,7 @@ fn a_write_that_nobody_answers_is_unknown_and_a_read_is_asked_again() {
         });
     }
     let other = impostor("{}", "");
-    let error = run(Client::connect([&*other])).expect_err("that is no map");
+    let error = run(Client::connect([&*other])).expect_err("the response is not a cluster map");
     assert!(matches!(&error, ClientError::Incompatible { node, .. } if *node == other), "{error}");
     assert!(error.to_string().contains("index"), "{error}");
 }
@@ -700,7 +700,7 @@ fn a_write_that_nobody_answers_is_unknown_and_a_read_is_asked_again() {
 fn nodes_are_added_and_removed() {
     let first = start();
     let standby = Settings { is_standby: true, ..named("b", &[&first]) };
-    let second = Node::start(&standby).expect("it starts");
+    let second = Node::start(&standby).expect("the node starts");
     run(async {
         let client = connect(std::slice::from_ref(&first)).await;
         client.set("k", "v").await?;
@@ -725,7 +725,7 @@ fn nodes_are_added_and_removed() {
         assert_eq!(text(client.get("k").await?).as_deref(), Some("v"));
         Ok::<(), ClientError>(())
     })
-    .expect("nothing is refused");
+    .expect("no request is rejected");
     second.stop();
     first.stop();
 }
@@ -748,7 +748,7 @@ fn a_list_of_servers_has_each_key_at_one_of_them() {
                 |servers: &Servers, key: &String| servers.server_for_key(key).map(str::to_owned);
             for key in &keys {
                 servers.at(key).set(key, "v").await?;
-                let at = place(&servers, key).expect("there are servers");
+                let at = place(&servers, key).expect("the server list is not empty");
                 let has = Client::connect([at]).await?.get(key).await?;
                 assert!(has.is_some());
             }
@@ -756,11 +756,11 @@ fn a_list_of_servers_has_each_key_at_one_of_them() {
             assert!(servers.remove_server(&addresses[2]) && !servers.remove_server(&addresses[2]));
             for (key, before) in keys.iter().zip(before) {
                 let is_gone = before.as_ref() == Some(&addresses[2]);
-                assert!(is_gone || place(&servers, key) == before, "only keys of that one move");
+                assert!(is_gone || place(&servers, key) == before, "only the removed server's keys move");
             }
         }
         Ok::<(), ClientError>(())
     })
-    .expect("nothing fails");
+    .expect("no request fails");
     nodes.into_iter().for_each(Node::stop);
 }

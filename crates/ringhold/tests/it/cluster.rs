@@ -22,12 +22,12 @@ pub(crate) fn named(name: &str, join: &[&Node]) -> Settings {
 }
 
 pub(crate) fn start(name: &str, join: &[&Node]) -> Node {
-    Node::start(&named(name, join)).expect("it starts")
+    Node::start(&named(name, join)).expect("the node starts")
 }
 
 /// Waits until `is_it` holds for every node's view of the cluster. Panics with `what` on timeout.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
+#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 pub(crate) fn await_all(nodes: &[&Node], what: &str, is_it: impl Fn(&ClusterSnapshot) -> bool) {
     let start = Instant::now();
     while !nodes.iter().all(|node| is_it(&node.cluster())) {
@@ -58,28 +58,28 @@ fn await_three_voters(http: &mut Client) {
 /// names the secret file.
 fn start_with_secret(name: &str, text: &str, join: &[&Node]) -> Result<Node, String> {
     let file = std::env::temp_dir().join(format!("ringhold-secret-{name}-{}", std::process::id()));
-    std::fs::write(&file, text).expect("a file can be written");
+    std::fs::write(&file, text).expect("the file is written");
     let settings = Settings { secret_file: Some(file.clone()), ..named(name, join) };
     let node = Node::start(&settings).map_err(|error| error.to_string());
-    std::fs::remove_file(file).expect("it was there");
+    std::fs::remove_file(file).expect("the file is removed");
     node
 }
 
 #[test]
 fn only_who_knows_the_secret_is_let_in() {
     let secret = "a secret of more than sixteen bytes";
-    let first = start_with_secret("first", secret, &[]).expect("it starts");
-    let second = start_with_secret("second", secret, &[&first]).expect("it is let in");
+    let first = start_with_secret("first", secret, &[]).expect("the node starts");
+    let second = start_with_secret("second", secret, &[&first]).expect("the node joins");
     let with_another = start_with_secret("third", "another one, as long as the first", &[&first]);
     let without = Node::start(&named("fourth", &[&first])).map_err(|error| error.to_string());
     for stranger in [with_another, without] {
-        let refused = stranger.expect_err("it is a stranger");
+        let refused = stranger.expect_err("the secret does not match");
         assert!(refused.contains("--secret-file"), "{refused}");
     }
     let notice = first.membership().next();
     assert!(matches!(notice, Some(Notice::WrongSecret { .. })), "{notice:?}");
     assert_eq!(first.cluster().nodes.len(), 2);
-    let short = start_with_secret("fifth", "short", &[]).expect_err("it can be guessed");
+    let short = start_with_secret("fifth", "short", &[]).expect_err("the secret is too short");
     assert!(short.contains("openssl rand"), "{short}");
     second.stop();
     first.stop();
@@ -90,15 +90,15 @@ fn a_node_comes_back_with_its_name_and_finds_its_cluster_in_its_directory() {
     let folder = std::env::temp_dir().join(format!("ringhold-node-{}", std::process::id()));
     let settings = Settings { data_dir: Some(folder.clone()), ..named("a", &[]) };
     for _ in 0..3 {
-        let node = Node::start(&settings).expect("it starts");
-        let error = Node::start(&settings).expect_err("another one has the directory");
+        let node = Node::start(&settings).expect("the node starts");
+        let error = Node::start(&settings).expect_err("the directory is locked by the first node");
         assert!(error.to_string().contains("in use"), "{error}");
-        await_all(&[&node], "it has every slot", |cluster| {
+        await_all(&[&node], "the node has every slot", |cluster| {
             cluster.nodes.len() == 1 && cluster.nodes[0].copies == ALL
         });
         node.abandon();
     }
-    std::fs::remove_dir_all(folder).expect("it was there");
+    std::fs::remove_dir_all(folder).expect("the directory is removed");
 }
 
 /// The other node may have been forced to take over on the far side of a network partition.
@@ -106,13 +106,13 @@ fn a_node_comes_back_with_its_name_and_finds_its_cluster_in_its_directory() {
 fn who_decided_alone_does_not_start_again_while_the_other_node_says_nothing() {
     let folder = std::env::temp_dir().join(format!("ringhold-cut-off-{}", std::process::id()));
     let settings = Settings { data_dir: Some(folder.clone()), ..named("a", &[]) };
-    let first = Node::start(&settings).expect("it starts");
+    let first = Node::start(&settings).expect("the node starts");
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let peer = second.peer();
     first.abandon();
     second.abandon();
-    let mute = TcpListener::bind(peer).expect("its port is free");
+    let mute = TcpListener::bind(peer).expect("the peer port is free");
     let told = Settings { alone: Alone::GoesOn, ..settings.clone() };
     // Restart with the settings used when all nodes share one command line.
     let settings = Settings { join: vec![peer.to_string()], alone: Alone::Founds, ..settings };
@@ -121,32 +121,32 @@ fn who_decided_alone_does_not_start_again_while_the_other_node_says_nothing() {
         mute.incoming().take(5).for_each(drop);
         assert!(!starting.is_finished());
         drop(mute);
-        let node = starting.join().expect("it does not panic");
-        node.expect("nobody is there any more").abandon();
+        let node = starting.join().expect("the thread does not panic");
+        node.expect("the node starts once the peer port is closed").abandon();
     });
-    let _mute = TcpListener::bind(peer).expect("its port is free");
-    Node::start(&told).expect("its operator knows better").abandon();
-    std::fs::remove_dir_all(folder).expect("it was there");
+    let _mute = TcpListener::bind(peer).expect("the peer port is free");
+    Node::start(&told).expect("--force-alone skips the wait").abandon();
+    std::fs::remove_dir_all(folder).expect("the directory is removed");
 }
 
 #[test]
 fn a_directory_of_another_node_is_refused() {
     let folder = std::env::temp_dir().join(format!("ringhold-others-{}", std::process::id()));
     let with_it = |settings| Settings { data_dir: Some(folder.clone()), ..settings };
-    let first = Node::start(&with_it(named("a", &[]))).expect("it starts");
+    let first = Node::start(&with_it(named("a", &[]))).expect("the node starts");
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
     // The other nodes expect the restarted node at its old peer address.
     let peer = ListenAddress::Tcp(first.peer());
     first.abandon();
     let why = refusal(&with_it(named("c", &[&second])));
     assert!(why.contains("belongs to the node a") && why.contains("--rejoin-empty"), "{why}");
     let again = Settings { peer, ..with_it(named("a", &[&second])) };
-    let first = Node::start(&again).expect("it is its own");
-    await_all(&[&first, &second], "two copies", |cluster| cluster.slots.replicated == ALL);
+    let first = Node::start(&again).expect("the directory belongs to this node");
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
     second.stop();
     first.stop();
-    std::fs::remove_dir_all(&folder).expect("it was there");
+    std::fs::remove_dir_all(&folder).expect("the directory is removed");
 
     let unwritable = Settings { data_dir: Some("/sys".into()), ..named("a", &[]) };
     assert!(refusal(&unwritable).contains("data-dir: /sys cannot be used"));
@@ -157,27 +157,27 @@ fn who_is_told_of_a_node_that_is_gone_asks_those_of_its_log() {
     let folder = std::env::temp_dir().join(format!("ringhold-asks-{}", std::process::id()));
     let with_it = |settings| Settings { data_dir: Some(folder.clone()), ..settings };
     let first = start("a", &[]);
-    let second = Node::start(&with_it(named("b", &[&first]))).expect("it starts");
+    let second = Node::start(&with_it(named("b", &[&first]))).expect("the node starts");
     let third = start("c", &[&first]);
-    await_all(&[&first, &second, &third], "two copies", |cluster| replicated(cluster, 3));
+    await_all(&[&first, &second, &third], "two replicas of every slot", |cluster| replicated(cluster, 3));
     await_three_voters(&mut Client::connect(&second.http()[0]));
     let join = vec![second.peer().to_string()];
     second.abandon();
     // Under a new name the node sets its log aside. The addresses in that log are its only way to
     // find the cluster.
     let other = Settings { join, broken_log: BrokenLog::SetAside, ..with_it(named("d", &[])) };
-    let fourth = Node::start(&other).expect("it finds the others");
-    await_all(&[&first, &third, &fourth], "it is one of them", |cluster| {
+    let fourth = Node::start(&other).expect("the node finds the cluster");
+    await_all(&[&first, &third, &fourth], "the new node is a member", |cluster| {
         cluster.nodes.iter().any(|node| node.name == "d") && cluster.nodes.len() == 4
     });
     [fourth, third, first].into_iter().for_each(Node::abandon);
-    std::fs::remove_dir_all(&folder).expect("it was there");
+    std::fs::remove_dir_all(&folder).expect("the directory is removed");
 }
 
 /// Starts a node that must fail to start, and returns the error message.
 #[track_caller]
 fn refusal(settings: &Settings) -> String {
-    Node::start(settings).expect_err("it cannot start").to_string()
+    Node::start(settings).expect_err("the node fails to start").to_string()
 }
 
 #[test]
@@ -185,25 +185,25 @@ fn a_log_that_cannot_be_continued_is_set_aside_when_that_is_wanted() {
     let folder = std::env::temp_dir().join(format!("ringhold-broken-{}", std::process::id()));
     let first = start("a", &[]);
     let alone = Settings { data_dir: Some(folder.clone()), ..named("b", &[]) };
-    Node::start(&alone).expect("it founds a cluster").stop();
+    Node::start(&alone).expect("the node bootstraps a cluster").stop();
     let joining = Settings { data_dir: Some(folder.clone()), ..named("b", &[&first]) };
     let why = refusal(&joining);
     assert!(why.contains("another cluster") && why.contains("--rejoin-empty"), "{why}");
 
-    std::fs::write(folder.join("meta"), "no log").expect("it is there");
+    std::fs::write(folder.join("meta"), "no log").expect("the log is overwritten");
     assert!(refusal(&joining).contains("--rejoin-empty"));
     let forgetting = |settings| Settings { broken_log: BrokenLog::SetAside, ..settings };
-    assert!(refusal(&forgetting(alone)).contains("--join"), "nobody is there to come back to");
-    let second = Node::start(&forgetting(joining.clone())).expect("it is a new node");
+    assert!(refusal(&forgetting(alone)).contains("--join"), "there is no cluster to rejoin");
+    let second = Node::start(&forgetting(joining.clone())).expect("the node joins as a new member");
     await_all(&[&first, &second], "two nodes", |cluster| cluster.nodes.len() == 2);
-    assert_eq!(std::fs::read(folder.join("meta.aside")).expect("it is kept"), b"no log");
+    assert_eq!(std::fs::read(folder.join("meta.aside")).expect("the old log is kept"), b"no log");
     second.stop();
     first.stop();
 
-    std::fs::remove_dir_all(&folder).expect("it was there");
-    std::fs::write(&folder, "").expect("a file can be written");
+    std::fs::remove_dir_all(&folder).expect("the directory is removed");
+    std::fs::write(&folder, "").expect("the file is written");
     assert!(refusal(&joining).contains("cannot be used"));
-    std::fs::remove_file(folder).expect("it was there");
+    std::fs::remove_file(folder).expect("the file is removed");
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn who_waits_for_a_newer_map_is_told_of_a_new_node() {
     let second = start("b", &[&first]);
     let (head, body) = client.answer();
     assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
-    assert!(String::from_utf8_lossy(&body).contains("\"name\":\"b\""), "it is newer");
+    assert!(String::from_utf8_lossy(&body).contains("\"name\":\"b\""), "the map includes the new node");
     second.stop();
     first.stop();
 }
@@ -266,9 +266,9 @@ fn who_watches_is_told_what_happens_and_goes_on_where_it_was() {
     let told = piece(&mut again);
     assert!(told.starts_with(joined), "{told}");
     start_with_secret("watched", "a secret that nobody else has", &[&first])
-        .expect_err("a stranger");
+        .expect_err("the secret does not match");
     while !piece(&mut client).contains(r#""name":"wrong-secret"}"#) {}
-    await_all(&[&first, &second], "two copies", |seen| replicated(seen, 2));
+    await_all(&[&first, &second], "two replicas of every slot", |seen| replicated(seen, 2));
     let mut client = Client::connect(&first.http()[0]);
     let (status, _, plan) = send(&mut client, "POST /v1/cluster/rebalance?dry_run=true", "", "");
     assert!(status == 200 && plan.contains("\"moves\":[]"), "{status} {plan}");
@@ -281,10 +281,10 @@ fn who_watches_is_told_what_happens_and_goes_on_where_it_was() {
 #[test]
 fn three_nodes_keep_two_copies_and_go_on_without_one() {
     let first = start("a", &[]);
-    assert_eq!(first.cluster().slots.served, ALL, "a node alone serves at once");
+    assert_eq!(first.cluster().slots.served, ALL, "a single node serves every slot at once");
     let second = start("b", &[&first]);
     let third = start("c", &[&first, &second]);
-    await_all(&[&first, &second, &third], "two copies on three nodes", |seen| replicated(seen, 3));
+    await_all(&[&first, &second, &third], "two replicas of every slot on three nodes", |seen| replicated(seen, 3));
     let before = first.cluster().idx;
     third.abandon();
     await_all(&[&first, &second], "the other two have every slot", |cluster| {
@@ -295,10 +295,10 @@ fn three_nodes_keep_two_copies_and_go_on_without_one() {
     // Measured: 4 to 14 changes, on an idle or a busy machine. One change per batch of 256 slots
     // would give at least 43.
     let changes = first.cluster().idx - before;
-    assert!(changes < 40, "a death is a few changes of the map, not {changes}");
+    assert!(changes < 40, "a node failure must take few map changes, but took {changes}");
     let mut client = Client::connect(&first.resp_cluster()[0]);
     client.send("CLUSTER NODES\r\n");
-    assert_eq!(client.bulk().lines().count(), 2, "nobody is to dial who is gone");
+    assert_eq!(client.bulk().lines().count(), 2, "a dead node must not be listed");
     second.stop();
     first.stop();
 }
@@ -317,11 +317,11 @@ fn ask_until(client: &mut Client, line: &str, is_it: impl Fn(&str) -> bool) {
 #[test]
 fn what_a_cluster_misses_is_told_over_each_protocol() {
     let settings = Settings { replicas: Some(3), ..named("a", &[]) };
-    let first = Node::start(&settings).expect("it starts");
+    let first = Node::start(&settings).expect("the node starts");
     let second = start("b", &[&first]);
     let third = start("c", &[&first]);
     let all = [&first, &second, &third];
-    await_all(&all, "three copies", |cluster| cluster.slots.replicated == ALL);
+    await_all(&all, "three replicas of every slot", |cluster| cluster.slots.replicated == ALL);
     let mut http = Client::connect(&first.http()[0]);
     await_three_voters(&mut http);
     let (_, _, ready) = send(&mut http, "GET /readyz?verbose", "", "");
@@ -331,7 +331,7 @@ fn what_a_cluster_misses_is_told_over_each_protocol() {
     // failure timeout.
     third.stop();
     let is_degraded = |cluster: &ClusterSnapshot| cluster.slots.degraded == ALL;
-    await_all(&[&first, &second], "a copy of each slot is missing", is_degraded);
+    await_all(&[&first, &second], "every slot is missing a replica", is_degraded);
     ask_until(&mut http, "GET /readyz?verbose", |answer| {
         answer.contains("\ndegraded slots: 16384\nmissing voters: 1\n")
     });
@@ -377,7 +377,7 @@ fn write_until(
             for refusals in 0.. {
                 let (status, head, body) = send(&mut client, &line, "", sent);
                 if head.contains("\r\nconnection: close\r\n") {
-                    let nodes = nodes.lock().expect("nobody panics with it");
+                    let nodes = nodes.lock().expect("the lock is not poisoned");
                     client = Client::connect(&nodes[number % nodes.len()]);
                     partings += 1;
                 }
@@ -400,9 +400,9 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
     nodes.push(start("b", &nodes.iter().collect::<Vec<_>>()));
     let fast = named(FAST, &nodes.iter().collect::<Vec<_>>());
     let fast = Settings { drain: Drain::Primaries, ..fast };
-    nodes.push(Node::start(&fast).expect("it joins"));
+    nodes.push(Node::start(&fast).expect("the node joins"));
     let is_whole = |seen: &ClusterSnapshot| replicated(seen, 3);
-    await_all(&nodes.iter().collect::<Vec<_>>(), "two copies", is_whole);
+    await_all(&nodes.iter().collect::<Vec<_>>(), "two replicas of every slot", is_whole);
     // The map is ahead of the nodes, so wait until they serve their slots. On an overloaded machine
     // a node that is still taking up its slots may be declared failed, and the test would no longer
     // cover a clean restart.
@@ -412,7 +412,7 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
         ask_until(&mut client, &line, |answer| answer.contains(r#""status":404"#));
     }
     drop(client);
-    await_all(&nodes.iter().collect::<Vec<_>>(), "still two copies", is_whole);
+    await_all(&nodes.iter().collect::<Vec<_>>(), "still two replicas of every slot", is_whole);
     let addresses = |nodes: &[Node]| nodes.iter().map(|node| node.http()[0].clone()).collect();
     let (is_over, served) = (AtomicBool::new(false), Mutex::new(addresses(&nodes)));
     std::thread::scope(|scope| {
@@ -423,17 +423,17 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
         });
         for name in ["a", "b", "c"] {
             let node = nodes.remove(0);
-            *served.lock().expect("nobody panics with it") = addresses(&nodes);
+            *served.lock().expect("the lock is not poisoned") = addresses(&nodes);
             assert!(node.hand_over(DEADLINE), "{name}: {:#?}", node.cluster());
             let left = node.cluster();
             let held = left.nodes.iter().find(|it| it.is_self).map(|it| (it.primaries, it.copies));
-            let (primaries, copies) = held.expect("it is there");
+            let (primaries, copies) = held.expect("the node is in its own map");
             assert!(primaries == 0 && (copies == 0 || name == FAST), "{left:#?}");
             node.stop();
             let back = start(name, &nodes.iter().collect::<Vec<_>>());
             nodes.push(back);
-            await_all(&nodes.iter().collect::<Vec<_>>(), "two copies again", is_whole);
-            *served.lock().expect("nobody panics with it") = addresses(&nodes);
+            await_all(&nodes.iter().collect::<Vec<_>>(), "two replicas of every slot again", is_whole);
+            *served.lock().expect("the lock is not poisoned") = addresses(&nodes);
         }
         is_over.store(true, Ordering::Relaxed);
         for writer in writers {
@@ -448,13 +448,13 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
 fn a_node_that_leaves_ends_each_connection_with_an_answer() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
     let ask = |line: &str| format!("{line} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     let says_so = |head: &str| head.contains("\r\nconnection: close\r\n");
     let address = &second.http()[0];
     let mut before = Client::connect(address);
     before.send(ask("HEAD /v1/keys/k"));
-    assert!(!says_so(&before.head()), "it stays");
+    assert!(!says_so(&before.head()), "the connection stays open");
     let lines = ["GET /v1/keys/k", "HEAD /v1/keys/k", "GET /livez"];
     let clients = lines.map(|_| Client::connect(address));
     assert!(second.hand_over(DEADLINE), "{:#?}", second.cluster());
@@ -473,7 +473,7 @@ fn a_node_that_leaves_ends_each_connection_with_an_answer() {
 fn who_was_let_in_last_by_a_node_that_leaves_is_answered() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
     let address = second.http()[0].clone();
     let mut last = Client::connect(&address);
     std::thread::scope(|scope| {
@@ -497,15 +497,15 @@ fn who_was_let_in_last_by_a_node_that_leaves_is_answered() {
 fn the_only_voter_of_two_leaves_a_cluster_that_goes_on() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
     assert!(first.hand_over(DEADLINE), "{:#?}", first.cluster());
     first.stop();
-    await_all(&[&second], "the other has all", |cluster| {
+    await_all(&[&second], "the remaining node has every primary", |cluster| {
         !cluster.nodes[0].is_alive && cluster.nodes[1].primaries == ALL
     });
     // Registering a new node requires a quorum of voters.
     let third = start("c", &[&second]);
-    await_all(&[&second, &third], "two copies again", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&second, &third], "two replicas of every slot again", |cluster| cluster.slots.replicated == ALL);
     third.stop();
     second.stop();
 }

@@ -67,7 +67,7 @@ fn a_large_value_is_received_in_pages_and_comes_back_whole() {
     let (middle, last) = rest.split_at(rest.len() - 20);
     for piece in [first, middle, last] {
         client.send(piece);
-        client.stream.flush().expect("it is sent");
+        client.stream.flush().expect("the flush succeeds");
     }
     client.expect("+OK\r\n");
     client.check(&command(&["GET", "k"]), &format!("${}\r\n{value}\r\n", value.len()));
@@ -184,14 +184,14 @@ fn large_values_are_part_of_the_data_set() {
 
 fn field<'i>(info: &'i str, name: &str) -> &'i str {
     let line = info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-    line.expect("the field is there").trim()
+    line.expect("INFO has the field").trim()
 }
 
 #[test]
 fn a_value_without_room_is_refused_and_the_connection_goes_on() {
     let mut small = settings();
     small.value_len_max = Some(1 << 20);
-    let node = Node::start(&small).expect("it starts");
+    let node = Node::start(&small).expect("the node starts");
     let mut client = Client::connect(&node.resp()[0]);
     let too_long = "v".repeat((1 << 20) + 1);
     let refused =
@@ -421,7 +421,7 @@ fn a_policy_says_whether_a_full_node_evicts_or_refuses() {
             (line != ":1000000").then_some(line)
         })
     };
-    let refused = fill(&mut client).expect("128 MiB are full at some time");
+    let refused = fill(&mut client).expect("the writes eventually fill 128 MiB");
     assert_eq!(refused, "-OOM command not allowed when used memory > 'maxmemory'.");
     client.check("GETRANGE k0 999999 -1\r\n", "$1\r\nx\r\n");
     client.check(
@@ -429,7 +429,7 @@ fn a_policy_says_whether_a_full_node_evicts_or_refuses() {
         "+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n",
     );
     client.check(ask, &policy("allkeys-lfu"));
-    assert_eq!(fill(&mut client), None, "old entries make room");
+    assert_eq!(fill(&mut client), None, "old entries are evicted");
     node.stop();
 }
 
@@ -440,7 +440,7 @@ fn a_refused_setting_leaves_the_policy_and_a_policy_takes_no_memory() {
     let used = |client: &mut Client| {
         let text = client.info();
         let line = text.lines().find(|line| line.starts_with("used_memory:"));
-        line.expect("it is told").to_owned()
+        line.expect("INFO has used_memory").to_owned()
     };
     let before = used(&mut client);
     client.send("CONFIG SET maxmemory-policy noeviction maxmemory 1\r\n");
@@ -449,7 +449,7 @@ fn a_refused_setting_leaves_the_policy_and_a_policy_takes_no_memory() {
     client.check(ask, "*2\r\n$16\r\nmaxmemory-policy\r\n$11\r\nallkeys-lfu\r\n");
     client.check("CONFIG SET maxmemory-policy noeviction\r\n", "+OK\r\n");
     client.check(ask, "*2\r\n$16\r\nmaxmemory-policy\r\n$10\r\nnoeviction\r\n");
-    assert_eq!(used(&mut client), before, "databases without entries have no directory");
+    assert_eq!(used(&mut client), before, "empty databases allocate no directory");
     node.stop();
 }
 

@@ -174,7 +174,7 @@ fn health_needs_no_password_and_the_rest_does() {
     client.send(format!(
         "GET http://evil.example/v1/node HTTP/1.1\r\nHost: localhost\r\n{password}\r\n"
     ));
-    assert!(client.answer().0.starts_with("HTTP/1.1 403 "), "the first line says where it goes");
+    assert!(client.answer().0.starts_with("HTTP/1.1 403 "), "the host in the request line overrides the Host header");
     node.stop();
 }
 
@@ -182,7 +182,7 @@ fn health_needs_no_password_and_the_rest_does() {
 fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "PUT /v1/ns/tenant/keys/k").0, 404, "no key makes a namespace");
+    assert_eq!(ask(&mut client, "PUT /v1/ns/tenant/keys/k").0, 404, "writing a key must not create a namespace");
     for (body, code) in [
         ("{\"quota\":\"1KiB\"}", "bad-quota"),
         ("{\"default_ttl\":\"soon\"}", "bad-ttl"),
@@ -191,7 +191,7 @@ fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
     ] {
         let (status, _, problem) = send(&mut client, "PUT /v1/ns/tenant", "", body);
         assert!(status == 400 && problem.contains(code), "{body}: {problem}");
-        let problem: serde_json::Value = serde_json::from_str(&problem).expect("it is JSON");
+        let problem: serde_json::Value = serde_json::from_str(&problem).expect("the problem is JSON");
         assert_eq!(problem["code"], code);
     }
     assert_eq!(send(&mut client, "PUT /v1/ns/Bad!", "", "{}").0, 400);
@@ -241,7 +241,7 @@ fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
         let (status, _, body) = send(&mut client, &line, "", &large[..150_000]);
         (status != 201).then_some((status, body))
     });
-    let (status, problem) = full.expect("a quota is a bound");
+    let (status, problem) = full.expect("the quota is enforced");
     assert!(status == 507 && problem.contains("\"retryable\":false"), "{problem}");
     assert_eq!(ask(&mut client, "DELETE /v1/ns/tenant").0, 204);
     assert_eq!(ask(&mut client, "GET /v1/ns/tenant/keys/k").0, 404);
@@ -280,7 +280,7 @@ fn a_batch_is_many_requests_in_one() {
         (&results[2]["value"], &results[2]["content_type"]),
         (&"42".into(), &"text/plain".into())
     );
-    assert_eq!(results[2]["version"], results[5]["version"], "a conflict says the version");
+    assert_eq!(results[2]["version"], results[5]["version"], "a conflict reports the current version");
     assert_eq!(results[4]["value_b64"], "/wA=");
     assert_eq!(results[10]["problem"]["code"], "no-such-namespace");
     for (body, status) in [
@@ -296,7 +296,7 @@ fn a_batch_is_many_requests_in_one() {
     let wrong = r#"{"operations":[{"op":"get","key":"k"},{"op":"get","key":"k","ttl":5}]}"#;
     let (_, _, body) = send(&mut client, "POST /v1/batch", "", wrong);
     let problem: serde_json::Value = serde_json::from_str(&body).expect("JSON");
-    let detail = problem["detail"].as_str().expect("it says what is wrong");
+    let detail = problem["detail"].as_str().expect("the problem has a detail");
     assert!(detail.starts_with("operation 2: invalid type"), "{detail}");
     let xml = "Content-Type: text/xml\r\n";
     assert_eq!(send(&mut client, "POST /v1/batch", xml, "<a/>").0, 415);
@@ -314,15 +314,15 @@ fn a_deletion_that_is_not_waited_for_is_an_operation() {
     let (status, head, body) = send(&mut client, line, "Prefer: respond-async\r\n", "");
     assert_eq!(status, 202, "{body}");
     let location = head.lines().find_map(|line| line.strip_prefix("location: "));
-    let line = format!("GET {}", location.expect("an operation has a place"));
+    let line = format!("GET {}", location.expect("the response has a Location header"));
     let ended = (0..100_000).find_map(|_| {
         let (status, body) = ask(&mut client, &line);
         assert_eq!(status, 200, "{body}");
         body.contains("\"state\":\"done\"").then_some(body)
     });
-    assert!(ended.expect("it ends").contains("\"deleted\":500"));
+    assert!(ended.expect("the operation finishes").contains("\"deleted\":500"));
     assert!(ask(&mut client, "GET /v1/cluster/operations").1.contains("\"id\":\"test-7380-1\""));
-    assert_eq!(ask(&mut client, &line.replace("GET", "DELETE")).0, 409, "it has ended");
+    assert_eq!(ask(&mut client, &line.replace("GET", "DELETE")).0, 409, "the operation has already finished");
     assert_eq!(ask(&mut client, "GET /v1/keys/k1").0, 404);
     node.stop();
 }
@@ -411,7 +411,7 @@ fn every_route_that_is_described_is_served() {
             let status = &head[9..12];
             assert!(status != "405" && status != "501" && status != "500", "{line}: {head}");
             let responses = operation["responses"].as_object().expect("an object");
-            assert!(responses.contains_key(status), "{line} answers {status}");
+            assert!(responses.contains_key(status), "{line} returned the undocumented status {status}");
             if head.contains("text/event-stream") {
                 // An event stream never ends, so continue on a new connection.
                 client = Client::connect(&node.http()[0]);
@@ -421,7 +421,7 @@ fn every_route_that_is_described_is_served() {
     }
     assert!(count > 30, "{count} routes");
     let batch = &described["paths"]["/v1/batch"]["post"]["requestBody"]["content"];
-    let name = batch["application/json"]["schema"]["$ref"].as_str().expect("it is described");
+    let name = batch["application/json"]["schema"]["$ref"].as_str().expect("the request body has a schema");
     assert!(
         described
             .pointer(&name[1..])
@@ -537,7 +537,7 @@ fn a_deletion_that_goes_on_can_be_cancelled() {
         let operation: serde_json::Value = serde_json::from_str(&body).expect("JSON");
         (operation["state"] != "running").then_some(operation)
     });
-    let ended = ended.expect("it ends");
+    let ended = ended.expect("the operation finishes");
     assert_eq!(ended["state"], "cancelled");
     let deleted = ended["deleted"].as_u64().expect("a number");
     assert!(deleted < 20_000, "{deleted}");
@@ -586,9 +586,9 @@ fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
     assert!(String::from_utf8_lossy(&problem).contains("\"code\":\"value-too-large\""));
     let mut gone = Client::connect(address);
     gone.send(head("gone") + &chunk(2_000_000));
-    assert!((0..100_000).any(|_| used(&mut client) > before + 2_000_000), "it is received");
+    assert!((0..100_000).any(|_| used(&mut client) > before + 2_000_000), "the partial value uses memory");
     drop(gone);
-    assert!((0..100_000).any(|_| used(&mut client) <= before), "it is given back");
+    assert!((0..100_000).any(|_| used(&mut client) <= before), "the memory is released");
     assert_eq!(ask(&mut client, "GET /v1/keys/gone").0, 404);
     // Total upload memory is limited. A client that exceeds the limit gets a 503 and can retry.
     let before = used(&mut client);
@@ -596,11 +596,11 @@ fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
     for client in &mut many {
         client.send(head("many") + &chunk(3_000_000));
     }
-    assert!((0..100_000).any(|_| used(&mut client) > before + 6_000_000), "they are received");
+    assert!((0..100_000).any(|_| used(&mut client) > before + 6_000_000), "the partial values use memory");
     client.send(head("more") + &chunk(3_000_000) + "0\r\n\r\n");
-    assert!(client.answer().0.starts_with("HTTP/1.1 503 "), "8 MiB may be in flight");
+    assert!(client.answer().0.starts_with("HTTP/1.1 503 "), "at most 8 MiB may be in flight");
     drop(many);
-    assert!((0..100_000).any(|_| used(&mut client) <= before), "they are given back");
+    assert!((0..100_000).any(|_| used(&mut client) <= before), "the memory is released");
     node.stop();
 }
 
@@ -611,8 +611,8 @@ fn a_value_over_http2_goes_into_pages_too() {
     two.send(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0");
     // The node's flow-control windows apply once its SETTINGS frame is acknowledged.
     let mut head = [0; 9];
-    two.stream.read_exact(&mut head).expect("settings come first");
-    two.stream.read_exact(&mut vec![0; usize::from(head[2])]).expect("they are short");
+    two.stream.read_exact(&mut head).expect("the SETTINGS frame arrives first");
+    two.stream.read_exact(&mut vec![0; usize::from(head[2])]).expect("the SETTINGS payload arrives");
     two.send(b"\0\0\0\x04\x01\0\0\0\0");
     // HEADERS frame for `PUT http://localhost/v1/keys/two`, without a content length.
     two.send(b"\0\0\x1f\x01\x04\0\0\0\x01\x42\x03PUT\x86\x41\x09localhost\x44\x0c/v1/keys/two");
@@ -628,7 +628,7 @@ fn a_value_over_http2_goes_into_pages_too() {
         let (status, value) = ask(&mut client, "GET /v1/keys/two");
         (status == 200).then_some(value)
     });
-    let value = value.expect("it is stored");
+    let value = value.expect("the value is stored");
     assert!(value.len() == sent && value.ends_with(&"j".repeat(0x2000)), "{}", value.len());
     drop(two);
     node.stop();
@@ -699,7 +699,7 @@ fn what_cannot_be_read_of_a_connection_that_was_handed_over_is_told_as_a_problem
     node.stop();
     let mut impatient = crate::settings();
     impatient.idle_timeout = std::time::Duration::from_millis(50);
-    let node = ringhold::Node::start(&impatient).expect("it starts");
+    let node = ringhold::Node::start(&impatient).expect("the node starts");
     let mut client = Client::connect(&node.http()[0]);
     assert_eq!(ask(&mut client, "GET /livez").0, 200);
     client.send("GET /livez HT");
@@ -714,7 +714,7 @@ fn what_cannot_be_read_of_a_connection_that_was_handed_over_is_told_as_a_problem
 fn who_takes_no_byte_of_an_answer_is_let_go() {
     let mut impatient = crate::settings();
     impatient.idle_timeout = std::time::Duration::from_millis(300);
-    let node = ringhold::Node::start(&impatient).expect("it starts");
+    let node = ringhold::Node::start(&impatient).expect("the node starts");
     let mut client = Client::connect(&node.http()[0]);
     let big = "x".repeat(8 << 20);
     assert_eq!(send(&mut client, "PUT /v1/keys/big", "", &big).0, 201);
@@ -732,10 +732,10 @@ fn who_takes_no_byte_of_an_answer_is_let_go() {
         drop(two.stream.write_all(b"\0\0\x08\x06\0\0\0\0\0pingpong"));
         resp.info().lines().any(|line| line == "ringhold_connections:1")
     });
-    assert!(is_alone, "both are gone");
+    assert!(is_alone, "both stalled connections are closed");
     let mut read = Vec::new();
     drop(client.stream.read_to_end(&mut read));
-    assert!(read.len() < 3 * big.len(), "it was let go in the middle");
+    assert!(read.len() < 3 * big.len(), "the connection is closed mid-response");
     node.stop();
 }
 
@@ -754,7 +754,7 @@ fn metrics_are_as_openmetrics_wants_them() {
     let (_, head, text) = send(&mut client, "GET /metrics", "", "");
     let media = "content-type: application/openmetrics-text; version=1.0.0; charset=utf-8\r\n";
     assert!(head.contains(media), "{head}");
-    let lines = text.strip_suffix("# EOF\n").expect("it ends as it should");
+    let lines = text.strip_suffix("# EOF\n").expect("the text ends with # EOF");
     let is_name = |name: &str| {
         !name.is_empty()
             && !name.starts_with(|first: char| first.is_ascii_digit())
@@ -780,7 +780,7 @@ fn metrics_are_as_openmetrics_wants_them() {
                 assert!(is_name(label) && text.starts_with('"') && text.ends_with('"'), "{line}");
             }
             assert!(value.parse::<f64>().is_ok_and(|value| value >= 0.0), "{line}");
-            assert!(samples.insert(sample), "a sample stands once: {line}");
+            assert!(samples.insert(sample), "duplicate sample: {line}");
             *families.get_mut(family.0).expect("a sample follows its type") += 1;
         }
     }

@@ -26,7 +26,7 @@ fn echo(len: usize, mark: &str) -> (String, String) {
         &mark
             .chars()
             .chain(std::iter::repeat('.'))
-            .take(room.expect("there is some"))
+            .take(room.expect("a payload fits"))
             .collect::<String>(),
     );
     (format!("*2\r\n$4\r\nECHO\r\n{text}"), text)
@@ -37,7 +37,7 @@ fn each_of_many_clients_gets_its_own_answers_in_their_order() {
     for io_uring in [IoUring::Used, IoUring::Unused] {
         let mut settings = settings();
         (settings.threads, settings.io_uring) = (1, io_uring);
-        let node = Node::start(&settings).expect("it starts");
+        let node = Node::start(&settings).expect("the node starts");
         let mut clients: Vec<Client> =
             (0..CLIENTS).map(|_| Client::connect(&node.resp()[0])).collect();
         for round in 0..2 * LENGTHS.len() {
@@ -71,12 +71,12 @@ fn part(mut clients: Vec<Client>) {
     for (number, client) in clients.iter_mut().enumerate() {
         client.send(echo(LENGTHS[number % LENGTHS.len()], &number.to_string()).0);
         if number % 3 > 0 {
-            client.stream.shutdown(Shutdown::Write).expect("it is connected");
+            client.stream.shutdown(Shutdown::Write).expect("the socket is connected");
         }
     }
     for (number, mut client) in clients.into_iter().enumerate().filter(|(number, _)| number % 3 > 0)
     {
         client.expect(echo(LENGTHS[number % LENGTHS.len()], &number.to_string()).1);
-        assert_eq!(client.stream.read(&mut [0]).expect("the node closes"), 0);
+        assert_eq!(client.stream.read(&mut [0]).expect("the node closes the connection"), 0);
     }
 }

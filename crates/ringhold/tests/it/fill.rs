@@ -16,7 +16,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     let ask_lease = "POST /v1/keys/k:fill-lease?ttl=1h";
     let (status, head, _) = send(&mut first, ask_lease, "", "");
     assert_eq!(status, 201, "{head}");
-    let number = lease(&head).expect("a lease has a number");
+    let number = lease(&head).expect("the response has a lease number");
     let (status, head, _) = send(&mut second, ask_lease, "", "");
     assert!(status == 202 && head.contains("retry-after: 1"), "{head}");
     // The second client waits on the node while the first one stores the value.
@@ -37,7 +37,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     for line in ["POST /v1/keys/gone:fill-lease", "POST /v1/keys/other:fill-lease"] {
         let (status, head, _) = send(&mut first, line, "", "");
         assert_eq!(status, 201);
-        let number = lease(&head).expect("a lease has a number");
+        let number = lease(&head).expect("the response has a lease number");
         let key = line.trim_start_matches("POST /v1/keys/").trim_end_matches(":fill-lease");
         let mut resp = Client::connect(&node.resp()[0]);
         resp.check(&format!("DEL {key}\r\n"), ":0\r\n");
@@ -50,7 +50,7 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     assert_eq!(send(&mut first, line, "", "old").0, 201);
     let line = "POST /v1/keys/stale:fill-lease";
     let granted = (0..100_000).find(|_| send(&mut first, line, "", "").0 == 201);
-    assert!(granted.is_some(), "it turns stale");
+    assert!(granted.is_some(), "the value becomes stale");
     let (status, head, body) = send(&mut second, line, "", "");
     assert!(status == 200 && body == "old" && head.contains("ringhold; hit; ttl=-"), "{head}");
     // A fresh value is refreshed the same way if it expires within the `early` window.
@@ -66,12 +66,12 @@ fn one_caller_fills_and_the_others_wait_for_it() {
     let line = "POST /v1/keys/slow:fill-lease?fill_within=1ms";
     assert_eq!(send(&mut first, line, "", "").0, 201);
     let again = (0..100_000).find(|_| send(&mut second, line, "", "").0 == 201);
-    assert!(again.is_some(), "another may fill");
+    assert!(again.is_some(), "another client gets the lease");
     node.stop();
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "how long it waited is looked at")]
+#[expect(clippy::disallowed_methods, reason = "the test measures the wait time")]
 fn who_waits_for_a_fill_that_does_not_come_is_told_to_ask_again() {
     let node = start();
     let mut first = Client::connect(&node.http()[0]);
@@ -81,7 +81,7 @@ fn who_waits_for_a_fill_that_does_not_come_is_told_to_ask_again() {
     let begin = Instant::now();
     let (status, head, _) = send(&mut second, line, "Prefer: wait=1\r\n", "");
     assert!(status == 202 && head.contains("retry-after: 1"), "{head}");
-    assert!(begin.elapsed() >= Duration::from_millis(900), "it waited");
+    assert!(begin.elapsed() >= Duration::from_millis(900), "the request waited");
     for bad in ["0ms", "61m", "x"] {
         let (status, _, problem) = send(&mut first, &format!("{line}?fill_within={bad}"), "", "");
         assert_eq!(status, 400, "{bad}: {problem}");
