@@ -1,22 +1,23 @@
-//! The clients' passwords: kept as SHA-256, compared in constant time.
+//! Client passwords, stored as SHA-256 digests and compared in constant time.
 //!
-//! A password file holds one password per line, so that a new one can be given out before the old one is
-//! taken back. A line is the password itself or `sha256:` and the 64 hexadecimal digits of its SHA-256, which
-//! keeps the file from telling it. Redis keeps its users' passwords in the same way (ACL documentation, "How
-//! passwords are stored internally"), so the same advice holds: long random ones, since the hash is fast.
+//! A password file holds one password per line, so a new password can be rolled out before the old
+//! one is revoked. A line is either the plaintext password or `sha256:` followed by the 64
+//! hexadecimal digits of its digest, which keeps the plaintext out of the file. Redis stores
+//! passwords the same way (ACL documentation, "How passwords are stored internally"), and the same
+//! advice applies: the hash is fast, so use long random passwords.
 
 use std::fmt;
 
 use sha2::{Digest, Sha256};
 use subtle::{Choice, ConstantTimeEq};
 
-/// The most passwords that a file may hold.
+/// Maximum number of passwords in a file.
 pub const PASSWORDS_MAX: usize = 64;
 
-/// The only user that exists; what RESP's `AUTH username password` may name.
+/// The only valid user name in `AUTH username password`.
 pub const DEFAULT_USER: &[u8] = b"default";
 
-/// What clients must prove before anything else. None: everybody is let in.
+/// The passwords that clients may authenticate with. An empty set disables authentication.
 #[derive(Clone, Default)]
 pub struct Passwords {
     digests: Vec<[u8; 32]>,
@@ -28,17 +29,17 @@ impl fmt::Debug for Passwords {
     }
 }
 
-/// A password file that cannot be used.
+/// An invalid password file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PasswordsError {
-    /// No line holds a password: the file would lock everybody out.
+    /// The file contains no password, which would lock out every client.
     Empty,
-    /// The digits after `sha256:` on this line (counted from 1) are not 64 hexadecimal ones.
+    /// A `sha256:` prefix is not followed by exactly 64 hexadecimal digits.
     BadDigest {
-        /// The line.
+        /// Line number, starting at 1.
         line: usize,
     },
-    /// There are more than [`PASSWORDS_MAX`].
+    /// The file contains more than [`PASSWORDS_MAX`] passwords.
     TooMany,
 }
 
@@ -57,11 +58,11 @@ impl fmt::Display for PasswordsError {
 impl std::error::Error for PasswordsError {}
 
 impl Passwords {
-    /// Reads the text of a password file; empty lines are skipped.
+    /// Parses the contents of a password file, skipping empty lines.
     ///
     /// # Errors
     ///
-    /// [`PasswordsError`], see its variants.
+    /// [`PasswordsError`] if the file has no passwords, too many, or a malformed digest.
     pub fn parse(text: &str) -> Result<Self, PasswordsError> {
         let mut digests = Vec::new();
         for (idx, line) in text.lines().enumerate() {
@@ -81,13 +82,14 @@ impl Passwords {
         }
     }
 
-    /// Whether clients have to prove anything.
+    /// Returns whether clients must authenticate.
     #[must_use]
     pub fn are_required(&self) -> bool {
         !self.digests.is_empty()
     }
 
-    /// Whether `password` is one of them. The time it takes depends on the length of `password` alone.
+    /// Returns whether `password` is valid. The running time depends only on the length of
+    /// `password`.
     #[must_use]
     pub fn accept(&self, password: &[u8]) -> bool {
         let digest: [u8; 32] = Sha256::digest(password).into();

@@ -1,39 +1,43 @@
-//! The bytes that all connections together hold: of requests that are not executed, and of answers that are not taken.
+//! Node-wide limit on the memory that connections use to buffer requests and replies.
 //!
-//! A connection holds what it received and could not execute (the beginning of a command, a body that is not streamed,
-//! the commands of an open transaction, the keys that it watches), and what its client does not take. Little is always
-//! granted, so that nobody is shut out by others. Who needs more than [`FREE_LEN_MAX`] while all together hold the limit
-//! waits: it is not read, and a long answer is not put together. One of those who wait goes first, whatever others hold:
-//! half of two long requests would stand in each other's way for good.
+//! A connection buffers input that it cannot execute yet (a partial command, a body that is not
+//! streamed, the commands of an open transaction, watched keys) and output that its client has not
+//! read. Each connection may always buffer [`FREE_LEN_MAX`] bytes, so other connections cannot
+//! starve it. A connection that needs more while the budget is full has to wait: its socket is not
+//! read and its large replies are not built. One waiting connection at a time gets priority and may
+//! proceed regardless, because two partially received large requests would otherwise deadlock.
 //!
-//! What cannot wait may pass the limit by 128 MiB: the answers of a transaction, which cannot be executed twice, and
-//! those of writes that other members have executed.
+//! Replies that cannot be deferred may exceed the limit by 128 MiB. These are the replies of a
+//! transaction, which cannot be executed twice, and of writes that another member has already
+//! executed.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use ringhold_types::time::{Duration, Instant};
 
-/// The most bytes that all connections hold together beyond what each has free, unless it is set.
+/// Default limit on the bytes that all connections together buffer beyond their free allowances.
 pub const HELD_LEN_MAX: usize = 64 * 1024 * 1024;
-/// What a connection may hold in any case, in bytes: of requests, and as much of answers.
+/// Free allowance of each connection, in bytes. It applies separately to requests and to replies.
 pub const FREE_LEN_MAX: usize = 64 * 1024;
-/// By how many bytes what cannot wait may pass the limit: two of the longest answers.
+/// Bytes by which replies that cannot be deferred may exceed the limit: twice the maximum reply
+/// size.
 const SPARE_LEN: usize = 128 * 1024 * 1024;
-/// How long somebody waits while nothing moves.
+/// How long a connection waits for the budget while no connection makes progress.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The account of a node.
+/// The buffer budget shared by all connections of a node.
 #[derive(Debug)]
 pub struct BufferBudget {
     bytes: AtomicUsize,
     len_max: usize,
-    /// Whether somebody goes first.
+    /// Whether a waiting connection currently has priority.
     has_first: AtomicBool,
-    /// How often what somebody holds has changed, or was taken in part; wraps.
+    /// Wrapping progress counter, incremented when a buffer changes size or a client reads part of
+    /// a reply.
     moves: AtomicU64,
 }
 
-/// Since when somebody waits without anything having moved.
+/// The progress count that a waiting connection last saw, and the time at which it first saw it.
 #[derive(Clone, Copy, Debug)]
 pub struct Waiting {
     moves: u64,
@@ -47,7 +51,7 @@ impl Default for BufferBudget {
 }
 
 impl BufferBudget {
-    /// An account of `len_max` bytes beyond what each connection has free.
+    /// Creates a budget of `len_max` bytes, not counting each connection's free allowance.
     #[must_use]
     pub const fn new(len_max: usize) -> Self {
         Self {
@@ -58,7 +62,7 @@ impl BufferBudget {
         }
     }
 
-    /// Changes what one connection holds from `before` to `after` bytes.
+    /// Records that one connection's buffered data changed from `before` to `after` bytes.
     pub fn change(&self, before: usize, after: usize) {
         let beyond = |len: usize| len.saturating_sub(FREE_LEN_MAX);
         let (before, after) = (beyond(before), beyond(after));
@@ -73,31 +77,32 @@ impl BufferBudget {
         self.note_move();
     }
 
-    /// Notes that a client took a part of its answer.
+    /// Records progress, such as a client reading part of a reply.
     pub fn note_move(&self) {
         self.moves.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// What is held beyond what is free, in bytes.
+    /// Returns the bytes buffered beyond the free allowances.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// The limit, in bytes.
+    /// Returns the limit, in bytes.
     #[must_use]
     pub fn len_max(&self) -> usize {
         self.len_max
     }
 
-    /// Whether who needs more than it has free waits.
+    /// Returns whether connections that need more than their free allowance must wait.
     #[inline]
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.bytes() >= self.len_max
     }
 
-    /// Whether there is room for an answer of `len` bytes, when answers of the same turn before it have `before` bytes.
+    /// Returns whether a reply of `len` bytes fits, given `before` bytes of earlier replies in the
+    /// same batch.
     #[inline]
     #[must_use]
     pub fn has_room(&self, len: usize, before: usize) -> bool {
@@ -105,24 +110,26 @@ impl BufferBudget {
         len <= FREE_LEN_MAX || others == 0 || others.saturating_add(len) <= self.len_max
     }
 
-    /// Whether even what cannot wait has no room.
+    /// Returns whether the reserve for replies that cannot be deferred is also used up.
     #[must_use]
     pub fn is_spent(&self) -> bool {
         self.bytes() >= self.len_max.saturating_add(SPARE_LEN)
     }
 
-    /// Has the caller go first, unless somebody does; it is to call [`BufferBudget::let_others`].
+    /// Gives the caller priority unless another connection has it. On success, the caller must
+    /// later call [`BufferBudget::let_others`].
     #[must_use]
     pub(crate) fn go_first(&self) -> bool {
         !self.has_first.swap(true, Ordering::Relaxed)
     }
 
-    /// Ends going first.
+    /// Releases the priority.
     pub(crate) fn let_others(&self) {
         self.has_first.store(false, Ordering::Relaxed);
     }
 
-    /// Notes that somebody waits; whether that is in vain: for a minute nothing has moved.
+    /// Updates `waiting` and returns whether the wait has timed out, that is, no connection has
+    /// made progress for a minute.
     pub(crate) fn is_in_vain(&self, waiting: &mut Option<Waiting>, now: Instant) -> bool {
         let moves = self.moves.load(Ordering::Relaxed);
         match waiting {

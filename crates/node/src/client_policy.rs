@@ -1,17 +1,19 @@
-//! A client's decisions: whom to ask about a key, what an answer means, and whether and when to ask again.
+//! Client-side routing and retry policy, without I/O.
 //!
-//! [`Table`] is what a client knows of the cluster's map, and a [`Call`] is one request of a user, in as many attempts as it takes. Whoever carries
-//! the bytes asks [`Call::target`], tells [`Call::judge`] what came of it, and does what that says; [`Call::takes`] is the short way for most answers.
+//! [`Table`] is the client's copy of the cluster map. A [`Call`] is one user request, including all
+//! its attempts. The transport picks a node with [`Call::target`], passes the outcome to
+//! [`Call::judge`], and acts on the decision. [`Call::takes`] is a fast path for the common case of
+//! a final response.
 //!
 //! ```text
-//! target ──► attempt ──► Heard ──► Take                       the answer is the user's
-//!    ▲                     ├─────► Again { after } ──┐        nothing was done, or it only reads
-//!    │                     └─────► NotDone, Unknown  │        the time is over, or a write may have been done
-//!    └───────────────────────────────────────────────┘
+//! target ──► attempt ──► outcome ──► return the response to the user
+//!    ▲                     ├───────► retry after a delay ──┐  not executed, or a read
+//!    │                     └───────► fail                  │  timed out, or a write in doubt
+//!    └─────────────────────────────────────────────────────┘
 //! ```
 //!
-//! The rule that all depends on: a write is sent again only when it was certainly not done. Every node answers for every key, so whoever reaches
-//! one node is served; the table only saves the way around.
+//! A write is retried only if it was definitely not executed. Every node serves every key, so a
+//! client needs to reach only one node. The table just saves the forwarding hop.
 
 mod freshness;
 mod hot_keys;
@@ -33,54 +35,56 @@ pub use freshness::{Freshness, Reading, Writing};
 pub use hot_keys::Spread;
 pub use table::{Table, TableError};
 
-/// The wait before the second attempt on a node that did nothing; it doubles with each one.
+/// Base delay of the exponential backoff, which doubles with each attempt.
 const BACKOFF_MIN: Duration = Duration::from_millis(4);
-/// The longest wait: a slot whose primary died is served again within a second.
+/// Maximum backoff. It is short because a slot is served again within a second after its primary
+/// fails.
 const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// So many attempts more than there were answers may follow without the longest wait.
+/// Capacity of the retry budget: retries may outnumber responses by this much before they get the
+/// maximum backoff.
 const BUDGET_MAX: u32 = 1000;
 
-/// What a request may do.
+/// Whether a request can modify data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It only reads: it can be sent as often as one likes.
+    /// Read-only, and therefore always safe to retry.
     Read,
-    /// It may change something.
+    /// May modify data.
     Write,
 }
 
-/// What came of an attempt.
+/// The outcome of one attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Heard {
-    /// An answer with this HTTP status.
+    /// A response with this HTTP status.
     Status(u16),
-    /// The node was not reached, or has certainly not looked at the request.
+    /// The node was unreachable or definitely did not process the request.
     NotAsked,
-    /// It was sent, and there is no answer.
+    /// The request was sent, but no response arrived.
     Silence,
 }
 
-/// What follows.
+/// The action to take after an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// The answer is the user's, whatever it says.
+    /// Return the response to the user, even if it is an error.
     Take,
-    /// Another attempt, after this time.
+    /// Retry after a delay.
     Again {
-        /// The wait.
+        /// Delay before the next attempt.
         after: Duration,
     },
-    /// No other attempt: nothing was done.
+    /// Give up. The request had no effect.
     NotDone,
-    /// No other attempt: what became of the write is not known.
+    /// Give up. The write may or may not have been applied.
     Unknown,
 }
 
-/// What was done, as far as an answer tells.
+/// Whether the request was executed, as far as the outcome shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Done {
     Answered,
-    /// Nothing, and another attempt may do better.
+    /// Not executed. A retry may succeed.
     Nothing,
     Perhaps,
 }
@@ -88,31 +92,33 @@ enum Done {
 impl Heard {
     const fn done(self) -> Done {
         match self {
-            // Every other refusal is final: it would be the same again.
+            // All other errors are final: a retry would fail the same way.
             Self::NotAsked | Self::Status(408 | 429 | 503) => Done::Nothing,
-            // 500 and 502 are not a node's, but of what stands before it.
+            // Nodes never send 500 or 502. These come from a proxy in front of the node.
             Self::Silence | Self::Status(500 | 502 | 504) => Done::Perhaps,
             Self::Status(_) => Done::Answered,
         }
     }
 }
 
-/// Bounds what a client's further attempts add to the load of a cluster in trouble: each answer earns one, and beyond a thousand that were not earned they
-/// come with the longest wait.
+/// Limits the load that retries add to a struggling cluster.
+///
+/// Each final response earns one retry, up to a thousand. When none are left, every retry uses the
+/// maximum backoff.
 #[derive(Debug)]
 pub struct Budget {
     left: AtomicU32,
 }
 
 impl Budget {
-    /// A full one.
+    /// Creates a full budget.
     #[must_use]
     pub const fn new() -> Self {
         Self { left: AtomicU32::new(BUDGET_MAX) }
     }
 
     fn earn(&self) {
-        // Nearly always full: then it is only read.
+        // The budget is nearly always full, so check first to avoid a write.
         if self.left.load(Ordering::Relaxed) < BUDGET_MAX {
             self.left.fetch_add(1, Ordering::Relaxed);
         }
@@ -130,34 +136,37 @@ impl Default for Budget {
     }
 }
 
-/// One request of a user.
+/// The retry state of one user request.
 #[derive(Clone, Debug)]
 pub struct Call {
     effect: Effect,
     within: Duration,
     attempts: u32,
-    /// Who was asked in vain, since all others were.
+    /// Nodes that have failed this call. Cleared once every node has been tried.
     passed: SmallVec<[NodeIdx; 4]>,
-    /// Which node to ask first, if it need not be the primary.
+    /// Selects the node for the first attempt, if that need not be the primary.
     anywhere: Option<usize>,
 }
 
 impl Call {
-    /// One that is to be answered `within` this time.
+    /// Creates a call that times out after `within`.
     #[must_use]
     pub fn new(effect: Effect, within: Duration) -> Self {
         Self { effect, within, attempts: 0, passed: SmallVec::new(), anywhere: None }
     }
 
-    /// The same, which asks any node first: for a read of a key that is [spread](Spread). `number`, for example a counter of requests, chooses it.
+    /// Lets the first attempt go to any node, for reads of a [hot key](Spread). `number` selects
+    /// the node and can be a request counter, for example.
     #[must_use]
     pub fn anywhere(self, number: usize) -> Self {
         Self { anywhere: Some(number), ..self }
     }
 
-    /// The node to ask next about a key in `slot`; `None`: there is no node. What is about no key can take any slot. `is_up` says whether a node was reached when it was last tried.
+    /// Returns the node for the next attempt on a key in `slot`, or `None` if there are no nodes.
     ///
-    /// The primary first, then its backups, one of which takes over if it is dead, then any other: whoever answers knows the way.
+    /// Requests without a key can pass any slot. `is_up` returns whether a node was reachable when
+    /// last tried. The primary is tried first, then the backups (one of which is promoted if the
+    /// primary has failed), then any other node, since every node can forward the request.
     pub fn target(
         &mut self,
         table: &Table,
@@ -170,7 +179,7 @@ impl Call {
             return Some(node);
         }
         let owners = table.owners(slot);
-        // Others begin at another node for each slot, so that they share the way around.
+        // Start at a different non-owner for each slot to spread the forwarding load.
         let start = slot.index().wrapping_add(self.attempts as usize);
         let choose = |may_ask: &dyn Fn(NodeIdx) -> bool| {
             route(owners, &[], Need::Primary, may_ask)
@@ -183,17 +192,18 @@ impl Call {
         })
     }
 
-    /// Forgets who was asked in vain: the table is another one.
+    /// Clears the list of failed nodes. Call this when the table has been replaced.
     pub fn forget(&mut self) {
         self.passed.clear();
     }
 
-    /// Whether a backup or any other node is to be tried before one that was asked in vain.
+    /// Returns whether any node has not been tried yet.
     fn has_others(&self, table: &Table) -> bool {
         self.passed.len() < table.nodes().len()
     }
 
-    /// Whether an answer with this status is the user's, as nearly all are: then `budget` has earned an attempt. [`Call::judge`] says what follows on others, and on silence.
+    /// Returns whether a response with `status` is final, and if so credits `budget` with one
+    /// retry. All other outcomes must be passed to [`Call::judge`].
     #[must_use]
     pub fn takes(status: u16, budget: &Budget) -> bool {
         let is_taken = Heard::Status(status).done() == Done::Answered;
@@ -203,7 +213,10 @@ impl Call {
         is_taken
     }
 
-    /// What follows after `node` was asked. `when` tells the time since the call began and any number, which keeps clients from asking in step; it is called only if the answer is not the last.
+    /// Decides what to do after an attempt on `node`.
+    ///
+    /// `when` returns the time since the call started and a random number for the jitter that keeps
+    /// clients from retrying in lockstep. It is called only if a retry is possible.
     pub fn judge(
         &mut self,
         heard: Heard,

@@ -1,16 +1,16 @@
-//! Requests of clients that another member executes, and its answers: what travels between two nodes' workers.
+//! Wire format of the forwarded requests and replies that workers of different nodes exchange.
 //!
-//! A request travels as its client sent it, and its answer comes back as the client will read it, so that every command
-//! means the same wherever it arrives. One hop at most: a member that is not the slot's primary says so instead of
-//! forwarding again ([`Outcome::Elsewhere`]).
+//! Requests and replies travel in the client's own encoding, so a command behaves the same on every
+//! node. A request is forwarded at most one hop: a member that is not the slot's primary replies
+//! with [`Outcome::Elsewhere`].
 //!
 //! ```text
-//! frame   = 1 ticket map namespace protocol bytes   to be executed
-//!         | 3 ticket map namespace protocol bytes   a read whose answer is to be lent
-//!         | 2 ticket map outcome                    what came of it
-//! ticket  = 8 bytes, little-endian: the asker's name for the place that the answer has in its client's order
-//! map     = 8 bytes, little-endian: of a request on all slots of a member the index of the map that says which these are,
-//!           else 0; its answer repeats it
+//! frame   = 1 ticket map namespace protocol bytes   request
+//!         | 3 ticket map namespace protocol bytes   read that also requests a hot-key lease
+//!         | 2 ticket map outcome                    reply
+//! ticket  = 8 bytes, little-endian: identifies the reply's position in the client's reply order
+//! map     = 8 bytes, little-endian: for a request on all slots of a member, the index of the
+//!           map that defines those slots, otherwise 0; the reply echoes it
 //! ```
 
 use ringhold_cluster::codec::{Decode, Encode, Malformed, Reader, encode_bytes, encoded_enum};
@@ -19,37 +19,40 @@ use ringhold_types::id::{MapIdx, Member, NamespaceId};
 
 use crate::buffer_budget::FREE_LEN_MAX;
 
-/// The bits of a ticket below the number of its connection, and below that of its worker.
+/// Bit offsets of the connection index and the worker index within a ticket.
 const CONNECTION_SHIFT: u32 = 32;
 const WORKER_SHIFT: u32 = 54;
-/// Connections from here on are no clients': each is one request of another member that is executed here.
+/// First connection index reserved for peer sessions. Each of these executes one request forwarded
+/// by another member.
 pub const GUEST_FIRST: usize = 1 << (WORKER_SHIFT - CONNECTION_SHIFT - 1);
 
-/// The most bytes of a frame before those of its request or answer: a tag, a ticket, a map, what came of it and for how long, a length.
+/// Maximum frame header size in bytes: tag, ticket, map index, outcome, lease duration and payload
+/// length.
 const HEAD_LEN_MAX: usize = 1 + 8 + 8 + 1 + 5 + 10;
 
-/// An answer of at most so many bytes needs no room at either end: it takes about as much as the request that waits for it.
+/// Maximum size in bytes of a short reply. Neither node reserves memory for a short reply, since it
+/// is about as large as the pending request.
 pub const SHORT_LEN_MAX: usize = 1024;
 
 const ASK: u8 = 1;
 const ANSWER: u8 = 2;
 const ASK_LOAN: u8 = 3;
 
-/// The ticket with this number among those of a worker, for a reply on one of its connections.
+/// Packs a worker index, a connection index and a sequence number into a ticket.
 #[must_use]
 pub fn ticket(worker: usize, connection: usize, number: u32) -> Ticket {
     let connection = connection as u64 & ((1 << (WORKER_SHIFT - CONNECTION_SHIFT)) - 1);
     Ticket((worker as u64) << WORKER_SHIFT | connection << CONNECTION_SHIFT | u64::from(number))
 }
 
-/// The ticket that was given `by` tickets after another, for the same connection.
+/// Returns the ticket issued `by` tickets after `ticket` on the same connection.
 pub(crate) fn ticket_after(ticket: Ticket, by: u32) -> Ticket {
     let (_, number) = place_of(ticket);
     let place = ticket.0 & !u64::from(u32::MAX);
     Ticket(place | u64::from(number.wrapping_add(by)))
 }
 
-/// The connection and the number of a ticket, as its worker knows them.
+/// Returns the connection index and the sequence number of a ticket.
 #[must_use]
 pub fn place_of(ticket: Ticket) -> (usize, u32) {
     let connection = ticket.0 >> CONNECTION_SHIFT & ((1 << (WORKER_SHIFT - CONNECTION_SHIFT)) - 1);
@@ -57,13 +60,13 @@ pub fn place_of(ticket: Ticket) -> (usize, u32) {
     (usize::try_from(connection).unwrap_or(usize::MAX), number)
 }
 
-/// The worker whose client waits for a reply with this ticket.
+/// Returns the index of the worker that is waiting for the reply to `ticket`.
 #[must_use]
 pub fn worker_of(ticket: Ticket) -> usize {
     usize::try_from(ticket.0 >> WORKER_SHIFT).unwrap_or(usize::MAX)
 }
 
-/// How the bytes of a request are to be read, and its answer to be written.
+/// The client protocol in which a request and its reply are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Language {
     /// RESP2.
@@ -76,48 +79,51 @@ pub enum Language {
 
 encoded_enum!(Language, "protocol" { 2 => Resp2, 3 => Resp3, 4 => Http });
 
-/// A request for another member.
+/// A client request forwarded to another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForwardedRequest<'a> {
-    /// The asker's name for it.
+    /// Request id assigned by the sender.
     pub ticket: Ticket,
-    /// It is about the slots that this map gives the receiver; 0: about the slots of its keys.
+    /// If nonzero, the request applies to all slots that this map assigns to the receiver.
+    /// Otherwise it applies to the slots of its keys.
     pub map: MapIdx,
-    /// The client's database; that of an HTTP request is in its bytes.
+    /// The client's selected database. An HTTP request carries its namespace in `bytes` instead.
     pub namespace: NamespaceId,
-    /// What it is written in.
+    /// Encoding of the request and its reply.
     pub language: Language,
-    /// Whether the asker wants to give the answer to others, too.
+    /// Whether the sender requests a hot-key lease, to serve the reply to other clients too.
     pub wants_loan: bool,
-    /// The request.
+    /// The request as the client sent it.
     pub bytes: &'a [u8],
 }
 
-/// What came of a request.
+/// The result of a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome<'a> {
-    /// This is the answer for the client.
+    /// The reply for the client.
     Done(&'a [u8]),
-    /// The same, and for so many microseconds from when it was asked for it is the answer for others who ask the same.
+    /// A hot-key lease duration in microseconds, and the reply. The sender may reuse the reply for
+    /// identical requests for that long, counted from when it sent the request.
     Lent(u32, &'a [u8]),
-    /// It was not executed: another member is the primary, in the map of this index.
+    /// Not executed, because another member is the primary in the map with this index.
     Elsewhere(MapIdx),
-    /// Nothing was changed, and there is no room for its answer now: it is to be asked for again.
+    /// Nothing was modified and there is currently no memory for the reply. The sender should
+    /// retry.
     Later,
 }
 
-/// A frame of the lane for requests.
+/// A frame on the request lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
-    /// To be executed.
+    /// A request to execute.
     ForwardedRequest(ForwardedRequest<'a>),
-    /// What came of a request.
+    /// The reply to a request.
     Answer {
-        /// The asker's name for it.
+        /// Ticket of the request.
         ticket: Ticket,
-        /// That of the request.
+        /// Map index of the request.
         map: MapIdx,
-        /// What came of it.
+        /// Result of the request.
         outcome: Outcome<'a>,
     },
 }
@@ -128,7 +134,7 @@ const LENT: u8 = 2;
 const LATER: u8 = 3;
 
 impl<'a> Frame<'a> {
-    /// Its bytes.
+    /// Encodes the frame.
     #[must_use]
     pub fn to_bytes(self) -> Vec<u8> {
         let (Self::ForwardedRequest(ForwardedRequest { bytes, .. })
@@ -139,7 +145,7 @@ impl<'a> Frame<'a> {
         self.with_room(HEAD_LEN_MAX + bytes.len())
     }
 
-    /// Its bytes, for which this capacity is enough.
+    /// Encodes the frame into a buffer preallocated with `capacity` bytes.
     fn with_room(self, capacity: usize) -> Vec<u8> {
         let mut out = Vec::with_capacity(capacity);
         match self {
@@ -176,11 +182,11 @@ impl<'a> Frame<'a> {
         out
     }
 
-    /// The frame that `bytes` are.
+    /// Decodes a frame.
     ///
     /// # Errors
     ///
-    /// [`Malformed`]: they are none.
+    /// [`Malformed`] if `bytes` is not exactly one valid frame.
     pub fn from_bytes(bytes: &'a [u8]) -> Result<Self, Malformed> {
         let mut reader = Reader::new(bytes);
         let tag = u8::decode(&mut reader)?;
@@ -219,21 +225,21 @@ impl<'a> Frame<'a> {
     }
 }
 
-/// Gives a request its ticket.
+/// Overwrites the ticket of an encoded request.
 pub(crate) fn set_ticket(frame: &mut [u8], ticket: Ticket) {
     if let Some(place) = frame.get_mut(1..9) {
         place.copy_from_slice(&ticket.0.to_le_bytes());
     }
 }
 
-/// Says which map a request goes by.
+/// Overwrites the map index of an encoded request.
 pub(crate) fn set_map(frame: &mut [u8], map: MapIdx) {
     if let Some(place) = frame.get_mut(9..17) {
         place.copy_from_slice(&map.0.to_le_bytes());
     }
 }
 
-/// The ticket of a request among frames; `None`: the frame is an answer, or malformed.
+/// Returns the ticket of an encoded request, or `None` if the frame is a reply or malformed.
 #[must_use]
 pub fn ticket_of(frame: &[u8]) -> Option<Ticket> {
     let (&tag, rest) = frame.split_first()?;
@@ -241,30 +247,31 @@ pub fn ticket_of(frame: &[u8]) -> Option<Ticket> {
     matches!(tag, ASK | ASK_LOAN).then_some(ticket)
 }
 
-/// How long an answer is that is not short. Each class has room of its own, so that neither keeps the other waiting.
+/// Size class of a reply longer than [`SHORT_LEN_MAX`]. Each class has its own memory budget, so
+/// neither can block the other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Length {
-    /// Up to [`FREE_LEN_MAX`].
+    /// Up to [`FREE_LEN_MAX`] bytes.
     Medium,
-    /// More.
+    /// More than [`FREE_LEN_MAX`] bytes.
     Large,
 }
 
 impl Length {
-    /// That of an answer of `len` bytes.
+    /// Returns the class of a reply of `len` bytes.
     #[must_use]
     pub fn of(len: usize) -> Self {
         if len > FREE_LEN_MAX { Self::Large } else { Self::Medium }
     }
 
-    /// The sum of those of `lens` that are of this class.
+    /// Sums the lengths in `lens` that belong to this class.
     pub fn sum(self, lens: impl Iterator<Item = usize>) -> usize {
         lens.filter(|&len| Self::of(len) == self).sum()
     }
 }
 
-/// The bytes of the answer in a frame, without the frame's head, if it is not a short one; else 0. Who made the answer has gone by
-/// the same number for its [`Length`].
+/// Returns the payload length of a reply frame, or 0 if the frame is a short reply or not a reply.
+/// The sender used the same length to choose the [`Length`].
 #[must_use]
 pub fn long_answer_len(frame: &[u8]) -> usize {
     match (frame.len() > SHORT_LEN_MAX).then(|| Frame::from_bytes(frame)) {
@@ -275,9 +282,12 @@ pub fn long_answer_len(frame: &[u8]) -> usize {
     }
 }
 
-/// Which of `workers` workers a frame of `from` is for: an answer goes to who asked (the number after the last worker's is
-/// the control plane's), and all requests of one worker of another member go to the same one here, so that those of a client
-/// are executed in its order. `None`: it is no frame.
+/// Returns the index of the local worker that handles a frame from `from`, or `None` if the frame
+/// is invalid.
+///
+/// A reply goes to the worker that sent the request, where index `workers` stands for the control
+/// plane. All requests from one remote worker go to the same local worker, which preserves each
+/// client's request order.
 #[must_use]
 pub fn worker_for(from: Member, frame: &[u8], workers: usize) -> Option<usize> {
     let (&tag, rest) = frame.split_first()?;

@@ -1,5 +1,5 @@
-//! Properties of what reads nodes' bytes, for the fuzzer and for the tests of fixed seeds: whatever they are, nothing
-//! panics, and what is read means the same when it is written again.
+//! Fuzz properties for the decoders of node traffic, also run by fixed-seed tests. No input may
+//! cause a panic, and every decoded value must survive a round trip.
 
 use std::collections::BTreeSet;
 
@@ -22,11 +22,11 @@ use crate::shard::content_types::{ContentTypes, OwnContentType};
 use crate::shard::effect::{self, Effect, Writer};
 use crate::shard::invalidation::Invalidations;
 
-/// Reads a frame of [`crate::forward_frame`]; whether it is one.
+/// Decodes a [`crate::forward_frame`] frame and returns whether it is valid.
 ///
 /// # Panics
 ///
-/// When a property does not hold.
+/// If a property is violated.
 #[must_use]
 pub fn forwarded(bytes: &[u8]) -> bool {
     let worker = forward_frame::worker_for(Member::default(), bytes, 4);
@@ -40,11 +40,11 @@ pub fn forwarded(bytes: &[u8]) -> bool {
     true
 }
 
-/// Reads what a node says of changes, as its clients do; whether it says something.
+/// Decodes a node's invalidations as a client does and returns whether they are valid.
 ///
 /// # Panics
 ///
-/// When a property does not hold.
+/// If a property is violated.
 #[must_use]
 pub fn changes(bytes: &[u8]) -> bool {
     let Ok(news) = Invalidations::from_bytes(bytes) else { return false };
@@ -53,11 +53,11 @@ pub fn changes(bytes: &[u8]) -> bool {
     true
 }
 
-/// Reads an operation; whether it is one.
+/// Decodes a replicated operation and returns whether it is valid.
 ///
 /// # Panics
 ///
-/// When a property does not hold.
+/// If a property is violated.
 #[must_use]
 pub fn effects(bytes: &[u8]) -> bool {
     let Ok((clock, effects)) = effect::read(bytes) else { return false };
@@ -104,29 +104,31 @@ pub fn effects(bytes: &[u8]) -> bool {
     true
 }
 
-/// Has somebody dial this node and send `bytes` as the first frame; whether it is taken for a greeting.
+/// Delivers `bytes` as the first frame of an inbound connection and returns whether it is accepted
+/// as a hello.
 ///
 /// # Panics
 ///
-/// When a property does not hold.
+/// If a property is violated.
 #[must_use]
 pub fn greeting(bytes: &[u8]) -> bool {
     let (map, other) = cluster();
     let mut peers = of(FOUNDER, 1, &map);
     let is_taken = hears(&mut peers, bytes);
     if is_taken {
-        // Who it is was said once: what follows is not read as a greeting.
+        // The peer has already identified itself, so this frame is not parsed as a hello.
         let _is_taken = hears(&mut peers, &greeting_of(other, 0, &map));
     }
     is_taken
 }
 
-/// Has another member dial this one and send frames: the first byte says what for, and each frame follows two bytes with
-/// its length. How many are taken.
+/// Delivers frames on a connection from another member and returns how many are accepted.
+///
+/// The first byte selects the lane. Each frame is preceded by its length in two bytes.
 ///
 /// # Panics
 ///
-/// When a property does not hold.
+/// If a property is violated.
 #[must_use]
 pub fn frames(bytes: &[u8]) -> usize {
     let (map, other) = cluster();
@@ -145,12 +147,12 @@ pub fn frames(bytes: &[u8]) -> usize {
     taken
 }
 
-/// The connection on which somebody dials.
+/// Id of the inbound connection.
 const CONNECTION: u64 = 1;
-/// Who may be heard through others.
+/// A member whose frames may arrive through a relay.
 const APART: Member = Member { node: NodeId(9), incarnation: Incarnation(1) };
 
-/// Takes a frame; false: it ends the connection.
+/// Delivers a frame and returns whether the connection stays open.
 fn hears(peers: &mut Peers, frame: &[u8]) -> bool {
     let mut out = Vec::new();
     peers.received(Instant(1), CONNECTION, frame, &mut out);
@@ -194,7 +196,7 @@ fn hears(peers: &mut Peers, frame: &[u8]) -> bool {
     is_open
 }
 
-/// A cluster of two nodes, and the second of them.
+/// Returns the map of a two-node cluster and its second member.
 fn cluster() -> (Map, Member) {
     let name = |text| NodeName::new(text).expect("a name");
     let settings = Settings::STANDARD;
@@ -207,7 +209,7 @@ fn cluster() -> (Map, Member) {
     (map, other)
 }
 
-/// The connections of a member, with one that somebody has dialled.
+/// Returns the peer state of `member`, with one accepted inbound connection.
 fn of(member: Member, number: u8, map: &Map) -> Peers {
     let identity = (u128::from(number), RaftId(u64::from(number)));
     let mut peers = Peers::new(identity, Vec::new(), 1 << 32);
@@ -217,7 +219,7 @@ fn of(member: Member, number: u8, map: &Map) -> Peers {
     peers
 }
 
-/// The first frame that `other` sends to the founder, for a purpose that `lane` chooses.
+/// Returns the hello that `other` sends to the first member on the lane selected by `lane`.
 fn greeting_of(other: Member, lane: u8, map: &Map) -> Vec<u8> {
     let (mut peers, mut out, now) = (of(other, 2, map), Vec::new(), Instant(1));
     match lane % 5 {
@@ -257,7 +259,8 @@ mod tests {
     use super::*;
     use crate::forward_frame::{ForwardedRequest, Language, Outcome, ticket};
 
-    /// Has `read` read `seed` and what becomes of it when bytes are changed, cut off and added.
+    /// Calls `read` with `seed` and with random mutations of it: bit flips, truncations and
+    /// insertions.
     fn each_way(seed: &[u8], read: impl Fn(&[u8])) {
         read(seed);
         let mut prng = Prng::new(3);
@@ -327,7 +330,8 @@ mod tests {
         let message = Message { slot: Slot::MIN, body: Body::GaveUp { sid: 1 } };
         check(&framed(1, message.to_bytes()), &frames);
         check(&framed(2, Frame::ForwardedRequest(ask).to_bytes()), &frames);
-        // From whom, to whom, for which lane, how that one is heard; what has arrived, the number, the one before.
+        // Relay header: source, destination, lane, how the source receives from the destination,
+        // acknowledgment, sequence number and previous sequence number.
         let head = [&APART.to_bytes()[..], &FOUNDER.to_bytes(), &[4, 2, 0, 1, 0]].concat();
         check(&framed(3, [head, Frame::ForwardedRequest(ask).to_bytes()].concat()), &frames);
         assert_eq!(taken, 6, "all that is right is taken");

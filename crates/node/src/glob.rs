@@ -1,32 +1,35 @@
-//! Patterns of `KEYS`, `SCAN MATCH` and `CONFIG GET`, as Redis understands them (`stringmatchlen` in `util.c`):
-//! `*` any bytes, `?` one byte, `[abc]`, `[a-z]`, `[^a]` one byte of a set, `\` takes the next byte as it is.
+//! Redis-compatible glob patterns for `KEYS`, `SCAN MATCH` and `CONFIG GET` (`stringmatchlen` in
+//! `util.c`).
 //!
-//! A `*` that turns out wrong is tried again one byte later, and only the last one: the cost is at most the product of
-//! the two lengths, where Redis's recursion grows exponentially with the number of stars. So that the product stays small
-//! as well, a pattern has at most [`PATTERN_LEN_MAX`] bytes.
+//! `*` matches any bytes and `?` matches one byte. `[abc]`, `[a-z]` and `[^a]` match one byte of a
+//! set. `\` escapes the next byte.
+//!
+//! On a mismatch, the matcher backtracks only to the most recent `*`. The cost is therefore at most
+//! the product of the pattern and text lengths, whereas Redis's recursion is exponential in the
+//! number of stars. [`PATTERN_LEN_MAX`] keeps that product small.
 
-/// The longest pattern, in bytes; a longer one is refused. It is matched with every key there is.
+/// Maximum pattern length in bytes. It is limited because a pattern is matched against every key.
 pub const PATTERN_LEN_MAX: usize = 4 * 1024;
 
-/// A pattern.
+/// A glob pattern of valid length.
 #[derive(Clone, Copy, Debug)]
 pub struct Pattern<'p>(&'p [u8]);
 
-/// A pattern of more than [`PATTERN_LEN_MAX`] bytes.
+/// The error for a pattern longer than [`PATTERN_LEN_MAX`] bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PatternTooLong {
-    /// Its length, in bytes.
+    /// Actual length, in bytes.
     pub len: usize,
-    /// The greatest length, in bytes.
+    /// Maximum length, in bytes.
     pub max: usize,
 }
 
 impl<'p> Pattern<'p> {
-    /// The pattern that `text` writes down.
+    /// Creates a pattern from `text`.
     ///
     /// # Errors
     ///
-    /// [`PatternTooLong`]
+    /// [`PatternTooLong`] if `text` exceeds [`PATTERN_LEN_MAX`] bytes.
     pub const fn new(text: &'p [u8]) -> Result<Self, PatternTooLong> {
         if text.len() > PATTERN_LEN_MAX {
             return Err(PatternTooLong { len: text.len(), max: PATTERN_LEN_MAX });
@@ -34,7 +37,7 @@ impl<'p> Pattern<'p> {
         Ok(Self(text))
     }
 
-    /// Whether it matches all of `text`.
+    /// Returns whether the pattern matches the whole of `text`.
     #[must_use]
     pub fn matches(self, text: &[u8]) -> bool {
         matches(self.0, text)
@@ -43,7 +46,8 @@ impl<'p> Pattern<'p> {
 
 fn matches(pattern: &[u8], text: &[u8]) -> bool {
     let (mut p, mut t) = (0, 0);
-    // Where to go on when what follows the last star does not match: the pattern behind it, the text it began with.
+    // Backtracking point: the pattern position after the last star, and the text position last
+    // tried there.
     let mut star: Option<(usize, usize)> = None;
     loop {
         if pattern.get(p) == Some(&b'*') {
@@ -53,7 +57,8 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
         }
         match text.get(t) {
             None if p == pattern.len() => return true,
-            // The text is over and the pattern is not: a longer run of the last star leaves even less text.
+            // The text ended before the pattern. Backtracking cannot help, since it would leave
+            // even less text.
             None => return false,
             Some(&byte) => {
                 if let Some(next) = one(pattern, p, byte) {
@@ -68,7 +73,8 @@ fn matches(pattern: &[u8], text: &[u8]) -> bool {
     }
 }
 
-/// Matches one byte with the element of the pattern at `p`, which is no star; where the next element begins.
+/// Matches `byte` against the non-star element at `p`. On a match, returns the position of the next
+/// element.
 fn one(pattern: &[u8], p: usize, byte: u8) -> Option<usize> {
     match *pattern.get(p)? {
         b'?' => Some(p + 1),
@@ -78,7 +84,8 @@ fn one(pattern: &[u8], p: usize, byte: u8) -> Option<usize> {
     }
 }
 
-/// Matches one byte with the set whose first member is at `p`; an unclosed set ends with the pattern.
+/// Matches `byte` against the set whose first member is at `p`. An unclosed set extends to the end
+/// of the pattern.
 fn set(pattern: &[u8], mut p: usize, byte: u8) -> Option<usize> {
     let is_negated = pattern.get(p) == Some(&b'^');
     p += usize::from(is_negated);

@@ -1,12 +1,13 @@
 //! Limits and markers that several modules share.
 
-/// The longest RESP command, in bytes; a longer one closes its connection. A value that is received into the store's pages
-/// counts nothing.
+/// Maximum length of a RESP command, in bytes. A longer command closes the connection. Values
+/// received directly into store pages do not count.
 pub(crate) const COMMAND_LEN_MAX: usize = 64 * 1024 * 1024;
-/// The longest reply of one command that is put together in memory, in bytes; large values in it count only if it travels
-/// between members.
+/// Maximum length of one command's reply that is built in memory, in bytes. Large values count only
+/// if the reply is sent between members.
 pub(crate) const REPLY_LEN_MAX: usize = 64 * 1024 * 1024;
-/// What stands for a reply that is one too many.
+/// The error that replaces a reply once the replies exceed the size limit.
 pub(crate) const REPLIES_TOO_LONG: &str = "ERR executed, but the replies would exceed 64 MiB";
-/// Ends the `Cache-Status` of a value that any node had better be asked for.
+/// Suffix of the `Cache-Status` header for a hot key, whose reads the client should spread across
+/// all nodes.
 pub const HOT_KEY_MARKER: &str = "; detail=hot";

@@ -1,13 +1,17 @@
-//! How old a value can be that a client has kept.
+//! Bounds the staleness of values in a client's near cache.
 //!
-//! A value was the newest at some time after the request was sent that read it. Nodes are asked again and again what has changed ([`crate::shard::invalidation`]). If the answer of the
-//! node that serves its slot does not name the value's part, it was still the newest when that question was sent. So it can be used for some time from then
-//! on, and nobody has to say anything for that time to end.
+//! A value was current at some point after the request that read it was sent. The client also polls
+//! the nodes for invalidations ([`crate::shard::invalidation`]). If the node that serves the
+//! value's slot does not list the value's part of the slot, the value was still current when that
+//! poll was sent. The client may use the value for a limited time from then on, so the staleness
+//! bound holds even if no further message arrives.
 //!
 //! Invariants:
-//! - A value is not used after a change of its part was told that was told after the request for it was sent: the answer may have been older. Whoever asks after the news
-//!   is answered with the change, or with what came after it.
-//! - The same is true of this client's own writes: of their beginnings, since one may be done before its answer comes, and of their ends.
+//! - A value is discarded if an invalidation of its part arrives after the read was sent, because
+//!   the reply may predate the change. A read sent after the invalidation sees that change or a
+//!   later one.
+//! - The client's own writes count as invalidations twice: when they start, since a write can take
+//!   effect before its reply arrives, and when they finish.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,40 +20,42 @@ use ringhold_types::time::{Duration, Instant};
 
 use crate::shard::invalidation::{Invalidations, PARTS, part_of};
 
-/// What a client knows of changes, of its own and of others. Shared by all who read and write.
+/// Tracks changes made by this client and by others. Shared by all readers and writers.
 #[derive(Debug)]
 pub struct Freshness {
-    /// How often something was changed in each part; index: slot × [`PARTS`] + part.
+    /// Change counter of each part, indexed by slot × [`PARTS`] + part.
     changes: Box<[AtomicU64]>,
-    /// When the last question was sent whose answer said that the slot is served, in nanoseconds.
+    /// For each slot, the send time in nanoseconds of the latest poll whose reply confirmed that
+    /// the node serves the slot.
     confirmed: Box<[AtomicU64]>,
 }
 
-/// What a value that is kept has to be kept with.
+/// Metadata stored with a cached value to compute its staleness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reading {
     part: usize,
     changes: u64,
     sent: Instant,
-    /// The time of the value is over then.
+    /// Expiry deadline of the value.
     ends: Instant,
 }
 
 impl Reading {
-    /// That of a value that had so much time to live left. Nodes need not notice when that is over, and say nothing of it before they do.
+    /// Sets the value's remaining time to live. The client must track expiry itself, because nodes
+    /// may detect it late and send no invalidation until then.
     #[must_use]
     pub fn ending_after(self, ttl: Duration) -> Self {
         Self { ends: self.sent.after(ttl), ..self }
     }
 
-    /// When it began.
+    /// Returns the time at which the read was sent.
     #[must_use]
     pub const fn sent(&self) -> Instant {
         self.sent
     }
 }
 
-/// A write that is under way, until it is dropped.
+/// Guard that marks a write as in flight until it is dropped.
 #[derive(Debug)]
 pub struct Writing<'a>(&'a AtomicU64);
 
@@ -66,7 +72,7 @@ impl Default for Freshness {
 }
 
 impl Freshness {
-    /// That of a client that has heard nothing. It takes a little more than a megabyte.
+    /// Creates an empty tracker, which takes slightly more than a megabyte.
     #[must_use]
     pub fn new() -> Self {
         let counters = |len| (0..len).map(|_| AtomicU64::new(0)).collect();
@@ -74,7 +80,7 @@ impl Freshness {
         Self { changes: counters(slots * PARTS), confirmed: counters(slots) }
     }
 
-    /// Begins to read a key: to be called before the request is sent, at `now`.
+    /// Starts a read of `key` at `now`. Call this before sending the request.
     #[must_use]
     pub fn read(&self, key: &[u8], now: Instant) -> Reading {
         let part = place_of(key);
@@ -82,7 +88,8 @@ impl Freshness {
         Reading { part, changes, sent: now, ends: Instant(u64::MAX) }
     }
 
-    /// Begins to write a key: to be called before the request is sent. What was read before its end is not used after it.
+    /// Starts a write of `key`. Call this before sending the request. Values read before the guard
+    /// is dropped become invalid when it is dropped.
     #[must_use]
     pub fn write(&self, key: &[u8]) -> Writing<'_> {
         let changes = &self.changes[place_of(key)];
@@ -90,17 +97,19 @@ impl Freshness {
         Writing(changes)
     }
 
-    /// How long ago a value was the newest for certain; `None`: it may have been changed, and is of no use any more.
+    /// Returns the time since the value was last known to be current, or `None` if it may have
+    /// changed and must be discarded.
     #[must_use]
     pub fn age(&self, reading: &Reading, now: Instant) -> Option<Duration> {
-        // In this order: whoever sees a confirmation sees the changes that were told with it.
+        // The order matters: a thread that sees a confirmation must also see the invalidations that
+        // arrived with it.
         let confirmed = Instant(self.confirmed[reading.part / PARTS].load(Ordering::Acquire));
         let is_changed = self.changes[reading.part].load(Ordering::Acquire) != reading.changes;
         (!is_changed).then(|| now.since(confirmed.min(reading.ends).max(reading.sent)))
     }
 
-    /// Takes a node's answer to the question that was sent to it at `asked`. The answers of a node are taken in the order of the questions, each of which names the
-    /// one before.
+    /// Applies a node's reply to the poll sent at `asked`. Replies from one node must be applied in
+    /// order, since each poll refers to the previous one.
     pub fn learn(&self, asked: Instant, news: &Invalidations) {
         for (slot, parts) in &news.changed {
             let first = slot.index() * PARTS;
@@ -113,7 +122,7 @@ impl Freshness {
         }
     }
 
-    /// Uses nothing that was read before: anything may have been changed.
+    /// Invalidates every value read so far.
     pub fn forget(&self) {
         for changes in &self.changes {
             changes.fetch_add(1, Ordering::AcqRel);
@@ -121,7 +130,7 @@ impl Freshness {
     }
 }
 
-/// Where the changes of a key are counted.
+/// Returns the index of the change counter for `key`.
 fn place_of(key: &[u8]) -> usize {
     Slot::of_key(key).index() * PARTS + part_of(key)
 }

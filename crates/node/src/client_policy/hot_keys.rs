@@ -1,41 +1,41 @@
-//! Keys that are read so often that a client asks any node for them (docs/design/hot-keys.md).
+//! Hot keys, whose reads a client spreads across all nodes (docs/design/hot-keys.md).
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use ringhold_store::hash::HashSeed;
 use ringhold_types::time::{Duration, Instant};
 
-/// So many keys are known at a time; two that share a row push each other out.
+/// Number of buckets. Keys that hash to the same bucket evict each other.
 const ROWS: usize = 64;
-/// A key is one for so long after the last answer that said so.
+/// How long a key stays hot after the last response that marked it as hot.
 const LASTS: Duration = Duration::from_secs(10);
 const SECOND_NANOS: u64 = 1_000_000_000;
 
-/// The keys of which answers said so. Any number of threads may use it.
+/// A thread-safe set of the keys that responses have recently marked as hot.
 #[derive(Debug)]
 pub struct Spread {
     seed: HashSeed,
-    /// Whether there ever was one: most clients know none.
+    /// Whether any key was ever marked. Most clients never see a hot key.
     is_any: AtomicBool,
-    /// The upper half of a key's hash, and until which second it is one.
+    /// Each bucket packs the upper half of a key's hash and the second at which the entry expires.
     rows: [AtomicU64; ROWS],
 }
 
 impl Spread {
-    /// None yet; the keys' hashes are a function of `seed`.
+    /// Creates an empty set that hashes keys with `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let rows = std::array::from_fn(|_| AtomicU64::new(0));
         Self { seed: HashSeed::new(seed), is_any: AtomicBool::new(false), rows }
     }
 
-    /// Where a key is, and the part of its hash that is there.
+    /// Returns the bucket for `key` and the hash bits that identify the key in it.
     fn find(&self, key: &[u8]) -> (&AtomicU64, u64) {
         let hash = self.seed.hash(key);
         (&self.rows[usize::try_from(hash % ROWS as u64).unwrap_or(0)], hash >> 32)
     }
 
-    /// Notes that an answer which came `now` said that this key is one.
+    /// Records that a response received at `now` marked `key` as hot.
     #[cold]
     pub fn note(&self, key: &[u8], now: Instant) {
         let (row, hash) = self.find(key);
@@ -44,7 +44,8 @@ impl Spread {
         self.is_any.store(true, Ordering::Relaxed);
     }
 
-    /// Whether this key is one at the time that `now` tells. While none is known that costs one load.
+    /// Returns whether `key` is hot at the time returned by `now`. Costs one atomic load if no key
+    /// was ever marked.
     #[inline]
     #[must_use]
     pub fn has(&self, key: &[u8], now: impl FnOnce() -> Instant) -> bool {

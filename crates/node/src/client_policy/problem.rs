@@ -1,15 +1,16 @@
-//! What an error of RESP is in the words of HTTP, so that a client decides the same whichever it speaks.
+//! Maps RESP errors to HTTP statuses and problem codes, so that clients apply one retry policy to
+//! both protocols.
 
 use super::Heard;
 
-/// A refusal.
+/// The HTTP equivalent of a RESP error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Refused {
-    /// The status that HTTP has for it.
+    /// HTTP status code.
     pub status: u16,
-    /// The stable name of the problem, as in HTTP.
+    /// Stable problem code, as used in HTTP responses.
     pub code: &'static str,
-    /// Whether the node looks at nothing else that comes on the connection.
+    /// Whether the node ignores all further requests on the connection.
     pub is_last: bool,
 }
 
@@ -19,10 +20,10 @@ impl From<Refused> for Heard {
     }
 }
 
-/// How an error begins, with status and code.
+/// An error prefix with its HTTP status and problem code.
 type Start = (&'static str, u16, &'static str);
 
-/// The first that fits counts.
+/// Errors that leave the connection open. The first matching prefix wins.
 const KNOWN: &[Start] = &[
     ("ERR update version is stale", 412, "precondition-failed"),
     ("ERR value is not an integer", 409, "not-an-integer"),
@@ -39,7 +40,8 @@ const KNOWN: &[Start] = &[
     ("TRYAGAIN ", 503, "not-served"),
     ("CLUSTERDOWN ", 503, "cluster-down"),
     ("NOREPLICAS ", 503, "too-few-copies"),
-    // No node of ours says these on the view where any has all keys; nothing was done then either.
+    // Ringhold nodes do not send these in the view where any node serves all keys. They too mean
+    // that the request was not executed.
     ("MOVED ", 503, "not-served"),
     ("ASK ", 503, "not-served"),
     ("LOADING ", 503, "not-served"),
@@ -50,7 +52,7 @@ const KNOWN: &[Start] = &[
     ("ERR unknown command", 501, "unknown-command"),
 ];
 
-/// Those with which a node closes the connection.
+/// Errors after which the node closes the connection.
 const LAST: &[Start] = &[
     ("TRYAGAIN too many bytes", 503, "too-much-in-flight"),
     ("ERR max number of clients", 503, "too-many-connections"),
@@ -60,7 +62,7 @@ const LAST: &[Start] = &[
     ("ERR Protocol error: ", 400, "bad-command"),
 ];
 
-/// Reads an error, without its `-` and line break.
+/// Classifies a RESP error, given without the leading `-` and the line break.
 #[must_use]
 pub fn refused(error: &[u8]) -> Refused {
     let is_it = |(start, ..): &&Start| error.starts_with(start.as_bytes());
@@ -72,7 +74,8 @@ pub fn refused(error: &[u8]) -> Refused {
     Refused { status, code, is_last: false }
 }
 
-/// The text of an error without its code, if that says nothing: `ERR`, or a word of capitals that has become a code of HTTP.
+/// Returns the error message without its leading uppercase code. The code is either the generic
+/// `ERR` or already represented by the problem code.
 #[must_use]
 pub fn detail(error: &[u8]) -> &[u8] {
     let end = error.iter().position(|byte| !byte.is_ascii_uppercase());
@@ -93,7 +96,7 @@ mod tests {
     use crate::error::Fault;
     use crate::output::Output;
 
-    /// What a node writes, without `-` and line break.
+    /// Returns the error that `write` produces, without the leading `-` and the line break.
     fn written(write: impl FnOnce(&mut Output)) -> Vec<u8> {
         let mut out = Output::default();
         write(&mut out);

@@ -1,28 +1,29 @@
-//! What a client knows of the cluster's map.
+//! The client's routing table, derived from the cluster map.
 
 use std::fmt;
 
 use ringhold_ring::owners::{NodeIdx, Owners};
 use ringhold_types::slot::{SLOTS, Slot};
 
-/// Who owns each slot, at one index of the map. Nodes are positions in a list that the client has.
+/// The owners of each slot in one version of the map. Nodes are indexes into the client's node
+/// list.
 #[derive(Clone, Debug)]
 pub struct Table {
     nodes: Vec<NodeIdx>,
-    /// Owners that some slot has, the primary first.
+    /// The distinct owner lists, each with the primary first.
     groups: Vec<Owners>,
-    /// The group of each slot; empty: no owner is known.
+    /// Index into `groups` for each slot. Empty if the owners are unknown.
     group_of: Vec<u16>,
 }
 
-/// Why there is no table.
+/// An inconsistent routing table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TableError {
-    /// There must be a group for each slot.
+    /// The table has the wrong number of slots.
     SlotCount(usize),
-    /// A slot is in a group that does not exist.
+    /// A slot refers to an owner group that does not exist.
     NoGroup(u16),
-    /// A group has a node that does not exist.
+    /// An owner group refers to a node that does not exist.
     NoNode(u16),
 }
 
@@ -39,17 +40,18 @@ impl fmt::Display for TableError {
 impl std::error::Error for TableError {}
 
 impl Table {
-    /// That of a client who knows `count` nodes, and not what they own.
+    /// Creates a table of `count` nodes with unknown slot ownership.
     #[must_use]
     pub fn unknown(count: u16) -> Self {
         Self { nodes: (0..count).map(NodeIdx).collect(), groups: Vec::new(), group_of: Vec::new() }
     }
 
-    /// That of `count` nodes: the owners of each of these groups, the primary first, and the group of each slot.
+    /// Creates a table of `count` nodes from the owner groups (primary first) and each slot's group
+    /// index.
     ///
     /// # Errors
     ///
-    /// [`TableError`]: these do not fit each other.
+    /// [`TableError`] if the arguments are inconsistent.
     pub fn new(count: u16, groups: Vec<Owners>, group_of: Vec<u16>) -> Result<Self, TableError> {
         if group_of.len() != usize::from(SLOTS) {
             return Err(TableError::SlotCount(group_of.len()));
@@ -64,13 +66,13 @@ impl Table {
         Ok(Self { nodes: (0..count).map(NodeIdx).collect(), groups, group_of })
     }
 
-    /// All nodes.
+    /// Returns all nodes.
     #[must_use]
     pub fn nodes(&self) -> &[NodeIdx] {
         &self.nodes
     }
 
-    /// The owners of a slot, the primary first, as far as they are known.
+    /// Returns the owners of `slot`, primary first, or an empty slice if they are unknown.
     #[must_use]
     pub fn owners(&self, slot: Slot) -> &[NodeIdx] {
         let group =

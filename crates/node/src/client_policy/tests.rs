@@ -1,4 +1,4 @@
-//! Facts about a client's decisions.
+//! Tests of client routing and retries.
 
 use ringhold_ring::owners::Owners;
 use ringhold_types::slot::SLOTS;
@@ -8,7 +8,8 @@ use super::*;
 
 const WITHIN: Duration = Duration::from_secs(5);
 
-/// Three nodes: the first two own every slot, the second of them first where the slot's number is odd.
+/// Returns a table of three nodes. Nodes 0 and 1 own every slot, and node 1 is the primary of the
+/// odd slots.
 fn table() -> Table {
     let owners = |nodes: [u16; 2]| {
         let mut owners = Owners::NONE;
