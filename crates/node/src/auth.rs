@@ -46,11 +46,11 @@ pub enum PasswordsError {
 impl fmt::Display for PasswordsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Empty => write!(f, "it holds no password: write one per line"),
+            Self::Empty => write!(f, "the file contains no password: write one per line"),
             Self::BadDigest { line } => {
                 write!(f, "line {line}: `sha256:` must be followed by 64 hexadecimal digits")
             }
-            Self::TooMany => write!(f, "it holds more than {PASSWORDS_MAX} passwords"),
+            Self::TooMany => write!(f, "the file contains more than {PASSWORDS_MAX} passwords"),
         }
     }
 }

@@ -151,7 +151,7 @@ mod tests {
         let held = BufferBudget::default();
         held.change(0, FREE_LEN_MAX);
         assert_eq!(held.bytes(), 0);
-        assert!(held.has_room(2 * HELD_LEN_MAX, 0), "who is alone has all the room that it needs");
+        assert!(held.has_room(2 * HELD_LEN_MAX, 0), "a single reply always fits into an unused budget");
         assert!(!held.has_room(2 * HELD_LEN_MAX, 1));
         held.change(0, FREE_LEN_MAX + HELD_LEN_MAX - 100_000);
         assert!(!held.is_full() && held.has_room(100_000, 0) && !held.has_room(100_000, 1));
@@ -179,7 +179,7 @@ mod tests {
         assert!(!held.is_in_vain(&mut waiting, at(10)));
         assert!(!held.is_in_vain(&mut waiting, at(69)));
         held.change(0, 2 * FREE_LEN_MAX);
-        assert!(!held.is_in_vain(&mut waiting, at(70)), "something has moved");
+        assert!(!held.is_in_vain(&mut waiting, at(70)), "progress restarts the timeout");
         assert!(!held.is_in_vain(&mut waiting, at(129)));
         assert!(held.is_in_vain(&mut waiting, at(130)));
     }

@@ -30,7 +30,7 @@ use crate::shard::invalidation::Invalidations;
 #[must_use]
 pub fn forwarded(bytes: &[u8]) -> bool {
     let worker = forward_frame::worker_for(Member::default(), bytes, 4);
-    assert!(worker.is_none_or(|worker| worker <= 4), "a frame is for a worker that there is");
+    assert!(worker.is_none_or(|worker| worker <= 4), "the worker index is in range");
     let Ok(frame) = Frame::from_bytes(bytes) else { return false };
     assert_eq!(Frame::from_bytes(&frame.to_bytes()), Ok(frame));
     assert_eq!(
@@ -48,7 +48,7 @@ pub fn forwarded(bytes: &[u8]) -> bool {
 #[must_use]
 pub fn changes(bytes: &[u8]) -> bool {
     let Ok(news) = Invalidations::from_bytes(bytes) else { return false };
-    assert!(news.changed.len() <= bytes.len(), "nothing is read that was not sent");
+    assert!(news.changed.len() <= bytes.len(), "the decoded size is bounded by the input size");
     assert_eq!(Invalidations::from_bytes(&news.to_bytes()), Ok(news));
     true
 }
@@ -99,7 +99,7 @@ pub fn effects(bytes: &[u8]) -> bool {
         }
     }
     let written = writer.finish();
-    let again = effect::read(&written).expect("what was written is an operation");
+    let again = effect::read(&written).expect("an encoded operation decodes");
     assert_eq!((again.0, &again.1[..]), (clock, &effects[..]));
     true
 }
@@ -134,7 +134,7 @@ pub fn frames(bytes: &[u8]) -> usize {
     let (map, other) = cluster();
     let mut peers = of(FOUNDER, 1, &map);
     let Some((&lane, mut rest)) = bytes.split_first() else { return 0 };
-    assert!(hears(&mut peers, &greeting_of(other, lane, &map)), "another member is let in");
+    assert!(hears(&mut peers, &greeting_of(other, lane, &map)), "a member's hello is accepted");
     let mut taken = 0;
     while let Some((len, after)) = rest.split_first_chunk() {
         let len = usize::from(u16::from_le_bytes(*len)).min(after.len());
@@ -168,7 +168,7 @@ fn hears(peers: &mut Peers, frame: &[u8]) -> bool {
                 }
             }
             PeerOut::Request { frame: request, .. } | PeerOut::PassOn { frame: request, .. } => {
-                assert!(frame.ends_with(&request), "it is passed on as it came");
+                assert!(frame.ends_with(&request), "the payload is passed on unchanged");
             }
             PeerOut::Close { connection } => {
                 assert_eq!(connection, CONNECTION);
@@ -182,7 +182,7 @@ fn hears(peers: &mut Peers, frame: &[u8]) -> bool {
                 assert_eq!(connection, CONNECTION);
             }
             PeerOut::Lost { to } | PeerOut::Reopened { member: to } => {
-                assert_eq!(to, APART, "it is told everything through another member");
+                assert_eq!(to, APART, "only the relayed member can be affected");
             }
             PeerOut::Connect { .. }
             | PeerOut::Unsent { .. }
@@ -190,7 +190,7 @@ fn hears(peers: &mut Peers, frame: &[u8]) -> bool {
             | PeerOut::Refused { .. }
             | PeerOut::SentAway { .. }
             | PeerOut::Followed { .. }
-            | PeerOut::Dialled { .. } => panic!("nobody was dialled"),
+            | PeerOut::Dialled { .. } => panic!("no outbound connection exists"),
         }
     }
     is_open
@@ -198,14 +198,14 @@ fn hears(peers: &mut Peers, frame: &[u8]) -> bool {
 
 /// Returns the map of a two-node cluster and its second member.
 fn cluster() -> (Map, Member) {
-    let name = |text| NodeName::new(text).expect("a name");
+    let name = |text| NodeName::new(text).expect("the name is valid");
     let settings = Settings::STANDARD;
     let founding = Founding { cluster: ClusterId(7), hash_seed: 1, settings, slots: SLOTS };
     let mut map = Map::founded(founding, name("a"), Announcement::of(1, 1, "a:1"));
     let announced = Box::new(Announcement::of(2, 2, "b:1"));
     let register = Command::Register { name: name("b"), after: Incarnation(0), announced };
     map.apply(MapIdx(2), 1, &[register]);
-    let other = map.members().last().expect("it is registered");
+    let other = map.members().last().expect("the node is registered");
     (map, other)
 }
 
@@ -240,10 +240,10 @@ fn greeting_of(other: Member, lane: u8, map: &Map) -> Vec<u8> {
             peers.send_control(now, what, map, &mut out);
         }
     }
-    let Some(PeerOut::Connect { connection, .. }) = out.pop() else { panic!("it dials") };
+    let Some(PeerOut::Connect { connection, .. }) = out.pop() else { panic!("expected a connection attempt") };
     peers.opened(now, connection, &mut out);
     let Some(PeerOut::Send { frame, .. }) = out.into_iter().next() else {
-        panic!("it says who it is")
+        panic!("expected a hello")
     };
     frame
 }
@@ -323,7 +323,7 @@ mod tests {
         check(&operation, &|bytes| usize::from(effects(bytes)));
         check(&greeting_of(other, 1, &map), &|bytes| usize::from(greeting(bytes)));
         let framed = |lane: u8, frame: Vec<u8>| {
-            let len = u16::try_from(frame.len()).expect("a short one").to_le_bytes();
+            let len = u16::try_from(frame.len()).expect("the frame is short").to_le_bytes();
             [&[lane], &len[..], &frame].concat()
         };
         check(&framed(0, Control::MapWhole { map: Arc::new(map) }.to_bytes()), &frames);
@@ -334,6 +334,6 @@ mod tests {
         // acknowledgment, sequence number and previous sequence number.
         let head = [&APART.to_bytes()[..], &FOUNDER.to_bytes(), &[4, 2, 0, 1, 0]].concat();
         check(&framed(3, [head, Frame::ForwardedRequest(ask).to_bytes()].concat()), &frames);
-        assert_eq!(taken, 6, "all that is right is taken");
+        assert_eq!(taken, 6, "all valid inputs are accepted");
     }
 }

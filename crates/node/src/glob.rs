@@ -143,7 +143,7 @@ mod tests {
             ("key:*:x", "key:1:2:x", true),
             ("*a*a*a*a*b", "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaa", false),
         ] {
-            let read = Pattern::new(pattern.as_bytes()).expect("it is short");
+            let read = Pattern::new(pattern.as_bytes()).expect("the pattern is short enough");
             assert_eq!(read.matches(text.as_bytes()), is_match, "{pattern} {text}");
         }
     }

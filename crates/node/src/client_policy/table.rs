@@ -30,9 +30,9 @@ pub enum TableError {
 impl fmt::Display for TableError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::SlotCount(count) => write!(f, "{count} slots, there are {SLOTS}"),
-            Self::NoGroup(group) => write!(f, "a slot has owners {group}, which are not told"),
-            Self::NoNode(node) => write!(f, "a slot is owned by node {node}, which is not told"),
+            Self::SlotCount(count) => write!(f, "expected {SLOTS} slots, found {count}"),
+            Self::NoGroup(group) => write!(f, "a slot refers to unknown owner group {group}"),
+            Self::NoNode(node) => write!(f, "a slot is owned by unknown node {node}"),
         }
     }
 }

@@ -17,11 +17,11 @@ fn table() -> Table {
         owners
     };
     let groups = vec![owners([0, 1]), owners([1, 0])];
-    Table::new(3, groups, (0..SLOTS).map(|slot| slot % 2).collect()).expect("they fit")
+    Table::new(3, groups, (0..SLOTS).map(|slot| slot % 2).collect()).expect("the table is consistent")
 }
 
 fn slot(number: u16) -> Slot {
-    Slot::new(number).expect("there is one")
+    Slot::new(number).expect("the slot number is valid")
 }
 
 #[test]
@@ -29,7 +29,7 @@ fn the_primary_is_asked_first_then_its_backup_then_anybody() {
     let (table, budget) = (table(), Budget::new());
     let mut call = Call::new(Effect::Write, WITHIN);
     for expected in [1, 0, 2, 1] {
-        let node = call.target(&table, slot(7), |_| true).expect("there are nodes");
+        let node = call.target(&table, slot(7), |_| true).expect("the table has nodes");
         assert_eq!(node, NodeIdx(expected));
         let next = call.judge(Heard::NotAsked, (node, &table), || (Duration::ZERO, 1), &budget);
         assert!(matches!(next, Next::Again { .. }), "{next:?}");
@@ -37,7 +37,7 @@ fn the_primary_is_asked_first_then_its_backup_then_anybody() {
     let mut call = Call::new(Effect::Read, WITHIN);
     assert_eq!(call.target(&table, slot(7), |node| node != NodeIdx(1)), Some(NodeIdx(0)));
     assert_eq!(call.target(&table, slot(7), |node| node == NodeIdx(2)), Some(NodeIdx(2)));
-    assert_eq!(call.target(&table, slot(7), |_| false), Some(NodeIdx(1)), "it may be back");
+    assert_eq!(call.target(&table, slot(7), |_| false), Some(NodeIdx(1)), "the primary may have recovered");
     assert_eq!(call.target(&Table::unknown(0), slot(7), |_| true), None);
 }
 
@@ -51,12 +51,12 @@ fn a_key_that_is_spread_is_asked_for_anywhere_for_a_while() {
     assert!(!spread.has(b"another", || at(100)));
     for (number, expected) in [(3, 0), (4, 1), (5, 2)] {
         let mut call = Call::new(Effect::Read, WITHIN).anywhere(number);
-        let node = call.target(&table, slot(7), |_| true).expect("there are nodes");
+        let node = call.target(&table, slot(7), |_| true).expect("the table has nodes");
         assert_eq!(node, NodeIdx(expected));
         let next = call.judge(Heard::NotAsked, (node, &table), || (Duration::ZERO, 1), &budget);
         assert!(matches!(next, Next::Again { .. }), "{next:?}");
         let second = if expected == 1 { 0 } else { 1 };
-        assert_eq!(call.target(&table, slot(7), |_| true), Some(NodeIdx(second)), "then as ever");
+        assert_eq!(call.target(&table, slot(7), |_| true), Some(NodeIdx(second)), "retries use the normal order");
     }
 }
 
@@ -102,7 +102,7 @@ fn waits_grow_up_to_a_limit_and_a_spent_budget_makes_them_long() {
     let waits: Vec<Duration> = (0..BUDGET_MAX).map(|number| wait(u64::from(number))).collect();
     assert!(waits[0] <= 2 * BACKOFF_MIN && waits[0] >= BACKOFF_MIN, "{:?}", waits[0]);
     assert!(waits[10..].iter().all(|wait| (BACKOFF_MAX / 2..=BACKOFF_MAX).contains(wait)));
-    assert!(waits[10..].iter().any(|wait| *wait != waits[10]), "not all clients in step");
+    assert!(waits[10..].iter().any(|wait| *wait != waits[10]), "backoff has jitter");
     assert_eq!(wait(0), BACKOFF_MAX);
     let mut other = Call::new(Effect::Read, WITHIN);
     let taken = |budget| {
@@ -111,7 +111,7 @@ fn waits_grow_up_to_a_limit_and_a_spent_budget_makes_them_long() {
     };
     assert_eq!(taken(&budget), Next::Take);
     let next = other.judge(Heard::NotAsked, (NodeIdx(0), &table), || (Duration::ZERO, 0), &budget);
-    assert_eq!(next, Next::Again { after: Duration::ZERO }, "an answer earned one");
+    assert_eq!(next, Next::Again { after: Duration::ZERO }, "a response earns one retry");
 }
 
 #[test]
