@@ -1,13 +1,15 @@
-//! What requests cost, by slot.
+//! Measures the cost of requests per slot.
 //!
-//! A worker measures a sample of its requests: all of them while they are few, some hundreds a second when they are many.
-//! One that is measured is executed alone, and stands for all that were executed in its time. The processor time of the worker's thread,
-//! reading and sending included, is shared out by what the sample took, but for what each batch of requests takes whatever is in it. [`Load`] adds up what all workers tell, as rates that
-//! fade exponentially (EWMA).
+//! Each worker samples its requests: all of them at low rates, and a few hundred per second at high
+//! rates. A sampled request is executed on its own and represents the unsampled requests of the
+//! same period. The worker thread's CPU time, including socket I/O, is attributed to slots in
+//! proportion to the sampled costs, except for the fixed overhead of each batch. [`Load`]
+//! aggregates the reports of all workers into exponentially weighted moving averages (EWMA).
 //!
-//! The error of a sample: how many requests a slot has, of which a share p is its own, is told with a standard deviation of
-//! `sqrt((1 - p) / (p n))` of that. One worker has n = 5,000 in ten seconds, so that of a slot with a hundredth of them is 14 %. Processor time and
-//! bytes are off by more where a few requests have most of them.
+//! For a slot that receives a share p of the requests, the estimated request count has a relative
+//! standard deviation of `sqrt((1 - p) / (p n))`. One worker takes n = 5,000 samples in ten
+//! seconds, which gives 14% for a slot with 1% of the requests. The errors for CPU time and bytes
+//! are larger when a few requests dominate them.
 
 mod hot;
 mod hot_key_hints;
@@ -34,109 +36,113 @@ use long_term::Mark;
 pub use long_term::Settled;
 pub(crate) use session::{Plan, Told, Tracking};
 
-/// What is measured.
+/// A measured quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum Measure {
-    /// Requests that only read.
+    /// Read-only requests.
     Reads,
     /// Requests that may write.
     Writes,
     /// Keys that a read did not find.
     Misses,
-    /// Requests whose keys another node has: sent on to it, or sent back with a redirection.
+    /// Requests for keys on another node, which were forwarded or redirected.
     Elsewhere,
-    /// Bytes of requests; those of a transaction's commands have no slot.
+    /// Request bytes. The bytes of a transaction's commands are not attributed to a slot.
     BytesIn,
-    /// Bytes of answers, but for those that other nodes gave.
+    /// Reply bytes, excluding replies produced by other nodes.
     BytesOut,
-    /// Processor time, in nanoseconds.
+    /// CPU time, in nanoseconds.
     CpuNanos,
 }
 
-/// How many there are.
+/// Number of [`Measure`] variants.
 pub const MEASURES: usize = Measure::CpuNanos as usize + 1;
 
-/// So much of each [`Measure`].
+/// One value per [`Measure`].
 pub type Amounts = [f64; MEASURES];
 
-/// What the hot keys are listed by: requests, bytes, and reads by clients of this node. What came by way of another node is [`Measure::Elsewhere`] of a key.
+/// The hot-key rankings: by requests, by bytes, and by reads from this node's own clients. For a
+/// key, [`Measure::Elsewhere`] counts the reads forwarded by other nodes.
 const BY: [&[Measure]; 3] = [
     &[Measure::Reads, Measure::Writes, Measure::Elsewhere],
     &[Measure::BytesIn, Measure::BytesOut],
     &[Measure::Reads],
 ];
 
-/// The times over which rates are told: of late, and for placement.
+/// The averaging windows: a short one for recent load and a long one for placement.
 pub const WINDOWS: [Duration; 2] = [Duration::from_secs(10), Duration::from_secs(300)];
 
-/// A worker tells its sample so often, or once it has [`SAMPLE_MAX`].
+/// Interval at which a worker reports its samples. It reports earlier once it has [`SAMPLE_MAX`].
 const PERIOD: Duration = Duration::from_millis(100);
-/// So many requests are measured in that time.
+/// Target number of sampled requests per period.
 const SAMPLE_GOAL: u64 = 50;
 const SAMPLE_MAX: usize = 100;
-/// Waking up, reading and sending take at most so many nanoseconds a batch that do not grow with it, on a slow machine with few of them.
+/// Upper bound in nanoseconds on the fixed cost of a batch (wake-up, read and send), as on a slow,
+/// lightly loaded machine.
 const BATCH_NANOS_MAX: f64 = 100_000.0;
-/// The most requests that one stands for, on average.
+/// Maximum average number of requests that one sample represents.
 const GAP_MAX: u64 = 1 << 20;
 
-/// So many rows are copied at a time by who looks at all of them: the threads that serve wait for that to add theirs.
+/// Number of rows that a scan copies per lock acquisition. Workers that report samples block during
+/// the copy.
 const ROWS_AT_A_TIME: usize = 64;
 
-/// How much of each window has passed after this time.
+/// Returns, for each window, the share of the EWMA's weight that lies within the last `past`.
 fn seen(past: Duration) -> [f64; WINDOWS.len()] {
     WINDOWS.map(|window| (1.0 - left(past, window)).max(f64::EPSILON))
 }
 
-/// The load of a node.
+/// Load statistics of a node.
 #[derive(Debug)]
 pub struct Load {
-    /// The processor time that the calling thread has had, in nanoseconds; `None`: nothing is measured.
+    /// Returns the calling thread's CPU time in nanoseconds. `None` disables measurement.
     stopwatch: Option<fn() -> u64>,
     began: Instant,
-    /// By slot; `None`: requests without a key, and what has no slot.
+    /// Statistics per slot. The key `None` collects keyless requests and costs that belong to no
+    /// slot.
     rows: Mutex<BTreeMap<Option<Slot>, Row>>,
-    /// The slots that this node answered for when that was last asked; `None`: it never was.
+    /// The slots that this node served at the last long-term estimate. `None` before the first one.
     ours: Mutex<Option<SlotSet>>,
-    /// By each of [`BY`].
+    /// One top-k sketch per ranking in [`BY`].
     hot: Mutex<[HotKeys; BY.len()]>,
     spread: Spread,
-    /// What `HOTKEYS` measures.
+    /// The `HOTKEYS` session.
     tracking: Mutex<Tracking>,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Row {
-    /// Since when its requests are counted in the rates; it may be yet to come.
+    /// Time from which requests count toward the rates. May be in the future.
     since: Instant,
     at: Instant,
-    /// As they were then.
+    /// Rates as of `at`.
     rates: [Amounts; WINDOWS.len()],
     total: Amounts,
-    /// Requests that were measured, a second.
+    /// Sampled requests per second.
     measured: [f64; WINDOWS.len()],
-    /// Two moments of late, the earlier one first.
+    /// The two most recent checkpoints, oldest first.
     marks: [Mark; 2],
 }
 
 /// The load of one slot.
 #[derive(Clone, Copy, Debug)]
 pub struct SlotLoad {
-    /// The slot; `None`: requests without a key, and what has no slot.
+    /// The slot, or `None` for keyless requests and costs that belong to no slot.
     pub slot: Option<Slot>,
-    /// Per second, over each of [`WINDOWS`].
+    /// Rates per second, averaged over each of [`WINDOWS`].
     pub rates: [Amounts; WINDOWS.len()],
-    /// Since the node started.
+    /// Totals since the node started.
     pub total: Amounts,
 }
 
-/// What is left of a rate over `window` after this time.
+/// Returns the factor by which an EWMA over `window` decays during `past`.
 fn left(past: Duration, window: Duration) -> f64 {
     (-past.as_secs_f64() / window.as_secs_f64()).exp()
 }
 
 impl Row {
-    /// The rates as they are at `now`, when nothing was added since.
+    /// Decays the rates to `now`.
     fn fade(&mut self, now: Instant) {
         let past = now.since(self.at);
         if past.is_zero() {
@@ -150,7 +156,8 @@ impl Row {
         self.at = now.max(self.at);
     }
 
-    /// The rates at `now` of a node that runs since `began`: what was not seen yet is as what was.
+    /// Returns the rates at `now` for a node started at `began`, extrapolating windows that are not
+    /// yet full.
     fn rates_at(mut self, now: Instant, began: Instant) -> [Amounts; WINDOWS.len()] {
         self.fade(now);
         let seen = seen(now.since(began.max(self.since)));
@@ -178,13 +185,14 @@ impl Row {
 }
 
 impl Load {
-    /// That of a node that starts `now`. `stopwatch` tells the processor time that the calling thread has had, in nanoseconds.
+    /// Creates the statistics of a node that starts at `now`. `stopwatch` returns the calling
+    /// thread's CPU time in nanoseconds.
     #[must_use]
     pub fn new(now: Instant, stopwatch: fn() -> u64) -> Self {
         Self { stopwatch: Some(stopwatch), began: now, ..Self::off() }
     }
 
-    /// That of a node which measures nothing.
+    /// Creates an instance with measurement disabled.
     #[must_use]
     pub fn off() -> Self {
         let (rows, ours, hot, spread, tracking) = Default::default();
@@ -196,7 +204,8 @@ impl Load {
         amounts.for_each(|(slot, amounts)| rows.entry(slot).or_default().add(now, &amounts));
     }
 
-    /// Looks at every row, each as it is when its turn comes; `pause` is called between some and some others.
+    /// Visits all rows in chunks and calls `pause` after each chunk. Rows may change between
+    /// chunks.
     fn each_row(&self, mut look: impl FnMut(Option<Slot>, Row), mut pause: impl FnMut()) {
         let (mut some, mut after) = (Vec::with_capacity(ROWS_AT_A_TIME), Bound::Unbounded);
         loop {
@@ -222,12 +231,12 @@ impl Load {
         }
     }
 
-    /// What `HOTKEYS` measures.
+    /// Locks the `HOTKEYS` session.
     pub(crate) fn tracking(&self) -> MutexGuard<'_, Tracking> {
         self.tracking.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The `count` keys that have most requests of late, and those that have most bytes.
+    /// Returns the top `count` keys by recent request rate and by recent byte rate.
     #[must_use]
     pub fn hot_keys(&self, now: Instant, count: usize) -> [Vec<HotKey>; 2] {
         let [seen, _] = seen(now.since(self.began));
@@ -243,8 +252,10 @@ impl Load {
         })
     }
 
-    /// Chooses the keys that clients had better ask any node for: those that are read `from` times a second here, and those chosen before until it is less than
-    /// `until`. Of too many the most read ones count.
+    /// Selects the keys whose reads clients should spread across all nodes.
+    ///
+    /// A key is selected at `from` local reads per second and stays selected until its rate drops
+    /// below `until`. If too many keys qualify, the most frequently read ones win.
     pub(crate) fn choose_spread(&self, now: Instant, seed: HashSeed, [from, until]: [f64; 2]) {
         let [seen, _] = seen(now.since(self.began));
         let mut hot = self.hot.lock().unwrap_or_else(PoisonError::into_inner);
@@ -259,13 +270,13 @@ impl Load {
         self.spread.set(chosen.into_iter().map(|(hash, _)| hash));
     }
 
-    /// Whether clients had better ask any node for the key with this hash.
+    /// Returns whether clients should spread reads of the key with this hash across all nodes.
     #[inline]
     pub(crate) fn is_spread(&self, hash: u64) -> bool {
         self.spread.has(hash)
     }
 
-    /// Every slot that was asked for since the node started.
+    /// Returns the load of every slot that has received requests since the node started.
     #[must_use]
     pub fn slots(&self, now: Instant) -> Vec<SlotLoad> {
         let mut told = Vec::new();
@@ -280,54 +291,57 @@ impl Load {
     }
 }
 
-/// What is known when a request that is measured begins.
+/// State captured at the start of a sampled request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Begun {
     pub(crate) slots: Vec<Slot>,
-    /// The first of its keys, and how many there are.
+    /// The request's first few keys, and its total number of keys.
     pub(crate) keys: Keys,
     pub(crate) keys_len: usize,
     pub(crate) is_write: bool,
-    /// Whether another node sent it on.
+    /// Whether another node forwarded the request.
     pub(crate) is_guests: bool,
-    /// The length of the output, the keys that were not found, and the reads that were answered from what was lent, before it.
+    /// Output length, miss count and number of reads served from hot-key leases before the request.
     pub(crate) out_len: usize,
     pub(crate) misses: u64,
     pub(crate) borrowed: u64,
-    /// The bytes of a large value that has come apart from its request.
+    /// Length in bytes of a large value that was received separately from the request.
     pub(crate) value_len: usize,
     cpu: u64,
 }
 
-/// Chooses the requests of one worker that are measured, and keeps what they took until [`Load`] is told.
+/// Selects which requests of one worker to sample, and buffers their costs until they are reported
+/// to [`Load`].
 #[derive(Debug)]
 pub(crate) struct Sampler {
-    /// The requests before the next one that is measured.
+    /// Number of requests to skip before the next sample.
     left: usize,
-    /// What that was when it was drawn.
+    /// The value of `left` when it was last drawn.
     drawn: usize,
-    /// One request in so many is measured, on average.
+    /// Average number of requests per sample.
     gap: u64,
     prng: Prng,
     begun: Option<Begun>,
-    /// The one before, whose buffers are used again.
+    /// The previous sample's state, kept to reuse its buffers.
     spare: Begun,
-    /// Each slot has its part of a request.
+    /// Sampled costs, with each request's cost divided among its slots.
     sample: Vec<(Option<Slot>, Amounts)>,
-    /// So has each of its keys, or of the first ones.
+    /// Sampled costs per key. Only the first few keys of a request are recorded.
     keys: Keys,
     measured: usize,
-    /// Requests that were executed and that no sample stood for yet, and those of them since the account was told.
+    /// Executed requests not yet represented by a reported sample, and those executed since the
+    /// last report.
     seen: u64,
     recent: u64,
-    /// How often they came, some at a time.
+    /// Number of batches in which those requests arrived.
     batches: u64,
     told_at: Instant,
-    /// How long it is not told, unless there is much to tell.
+    /// Time between reports, unless the sample buffer fills up first.
     period: Duration,
-    /// The time of the worker's own thread when it was; `None`: it is not one thread that is measured.
+    /// CPU time of the worker's thread at the last report. `None` if the worker has no dedicated
+    /// thread.
     thread_cpu: Option<u64>,
-    /// What reading the stopwatch takes.
+    /// Cost of reading the CPU clock, in nanoseconds.
     overhead: Option<u64>,
 }
 
@@ -336,13 +350,14 @@ pub(crate) fn add(sum: &mut Amounts, more: &Amounts) {
     sum.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
 }
 
-/// A count as an amount; nothing that is measured at one time is beyond 2³².
+/// Converts a count to `f64`, saturating at `u32::MAX`. No single measurement exceeds that.
 fn amount(count: u64) -> f64 {
     f64::from(u32::try_from(count).unwrap_or(u32::MAX))
 }
 
 impl Sampler {
-    /// That of worker `number`, which has a thread of its own if `has_thread`.
+    /// Creates the sampler of worker `number`. `has_thread` is true if the worker has a dedicated
+    /// thread.
     pub(crate) fn new(load: &Load, number: usize, has_thread: bool) -> Self {
         let is_on = load.stopwatch.is_some();
         let left = if is_on { 0 } else { usize::MAX };
@@ -366,25 +381,25 @@ impl Sampler {
         }
     }
 
-    /// How many requests come before the next one that is measured.
+    /// Returns the number of requests to skip before the next sample.
     #[inline]
     pub(crate) const fn left(&self) -> usize {
         self.left
     }
 
-    /// Notes that a connection brought requests.
+    /// Records that a batch of requests arrived on a connection.
     #[inline]
     pub(crate) const fn hear(&mut self) {
         self.batches += 1;
     }
 
-    /// Notes that `count` requests were executed, at most as many as are left before one that is measured.
+    /// Records `count` unsampled requests. `count` must not exceed the number left to skip.
     #[inline]
     pub(crate) const fn pass(&mut self, count: usize) {
         self.left -= count;
     }
 
-    /// What is to be filled in about a request on these slots that is measured.
+    /// Returns the initial state of a sampled request on `slots`, for the caller to complete.
     pub(crate) fn prepare(&mut self, slots: &[Slot], is_write: bool) -> Begun {
         let mut begun = std::mem::take(&mut self.spare);
         begun.slots.clear();
@@ -393,7 +408,7 @@ impl Sampler {
         Begun { is_write, slots: begun.slots, keys: begun.keys, ..Begun::default() }
     }
 
-    /// Begins to measure a request.
+    /// Starts timing a sampled request.
     pub(crate) fn begin(&mut self, load: &Load, mut begun: Begun) {
         let Some(stopwatch) = load.stopwatch else { return };
         if self.overhead.is_none() {
@@ -405,14 +420,15 @@ impl Sampler {
         self.begun = Some(begun);
     }
 
-    /// Takes what was begun, and the time since.
+    /// Stops timing and returns the request's start state and its CPU time in nanoseconds.
     pub(crate) fn end(&mut self, load: &Load) -> Option<(Begun, u64)> {
         let begun = self.begun.take()?;
         let cpu = load.stopwatch.map_or(0, |stopwatch| stopwatch().saturating_sub(begun.cpu));
         Some((begun, cpu.saturating_sub(self.overhead.unwrap_or(0))))
     }
 
-    /// Keeps what a request took, a part for each of its slots and keys, and chooses the next one. It is a request of each key.
+    /// Records the cost of a sampled request and schedules the next sample. The cost is divided
+    /// among the request's slots and keys, but each key counts one whole request.
     pub(crate) fn keep(&mut self, begun: Begun, amounts: [u64; MEASURES]) {
         let part_of = |parts: usize| amounts.map(|all| amount(all) / amount(parts.max(1) as u64));
         let (slots, part, mut of_key) =
@@ -434,18 +450,19 @@ impl Sampler {
         self.draw();
     }
 
-    /// Any number below twice the gap, so that no rhythm of clients is met always, or never.
+    /// Draws a random skip count below twice the gap, so that sampling does not correlate with
+    /// periodic client patterns.
     fn draw(&mut self) {
         self.drawn = usize::try_from(self.prng.below(2 * self.gap - 1)).unwrap_or(0);
         self.left = self.drawn;
     }
 
-    /// Whether [`Load`] is to be told.
+    /// Returns whether the samples should be reported to [`Load`] now.
     pub(crate) fn is_due(&self, now: Instant) -> bool {
         now.since(self.told_at) >= self.period || self.sample.len() >= SAMPLE_MAX
     }
 
-    /// Tells what was measured since the last time.
+    /// Reports the samples taken since the last report.
     #[cold]
     pub(crate) fn tell(&mut self, load: &Load, now: Instant) {
         let recent = std::mem::take(&mut self.recent) + (self.drawn - self.left) as u64;
@@ -454,12 +471,14 @@ impl Sampler {
         let period = u64::try_from(PERIOD.as_micros()).unwrap_or(u64::MAX);
         let expected = recent.saturating_mul(period) / past;
         self.told_at = now;
-        // Not at once: all requests of a turn come at one time.
+        // Grow the gap gradually. All requests of a batch share one timestamp, which exaggerates
+        // the rate.
         self.gap = (expected / SAMPLE_GOAL).clamp(1, 8 * self.gap).min(GAP_MAX);
         self.draw();
         if self.measured == 0 {
             if recent == 0 {
-                // The next one does not stand for what was done before it, nor for what the thread does without any.
+                // The worker is idle. Do not attribute earlier requests or idle CPU time to the
+                // next sample.
                 (self.seen, self.batches) = (0, 0);
                 self.thread_cpu = self.thread_cpu.and(load.stopwatch).map(|stopwatch| stopwatch());
             }
@@ -492,9 +511,12 @@ impl Sampler {
         (self.measured, self.seen, self.batches) = (0, 0, 0);
     }
 
-    /// What a node would need as well if it were asked for somewhat less, of the nanoseconds `beside` executing. Of many requests that come at a
-    /// time each takes little of that, and a node that is asked for more has larger batches: its slots would seem cheap, and cost
-    /// more wherever they are moved.
+    /// Returns how much of the I/O time `beside` (in nanoseconds) the node would still spend at a
+    /// slightly lower request rate.
+    ///
+    /// This fixed cost is not attributed to slots. A busier node has larger batches and therefore
+    /// less overhead per request, so its slots would look cheap and then cost more on any node that
+    /// they move to.
     fn part_that_stays(&self, beside: f64) -> f64 {
         let batches = amount(self.batches);
         let part = (1.0 - batches / amount(self.seen.max(1))).max(0.0);
@@ -518,8 +540,9 @@ mod tests {
         Slot::new(number).expect("there is one")
     }
 
-    /// What is told after ten seconds of requests on two slots in turn: three for the first to one for the second, which takes ten
-    /// times as long, and whose answers are as long as those.
+    /// Returns the rates of two slots after ten seconds of requests. The first slot gets three
+    /// requests for each one on the second, whose requests take ten times the CPU time and reply
+    /// bytes.
     fn told(per_second: u64) -> [Amounts; 2] {
         let load = Load::new(Instant(0), || CPU.get());
         let mut sampler = Sampler::new(&load, 0, true);
@@ -544,7 +567,7 @@ mod tests {
                 }
                 None => sampler.pass(1),
             }
-            // Reading and sending.
+            // Simulate socket I/O.
             CPU.set(CPU.get() + 100);
             if sampler.is_due(now) {
                 sampler.tell(&load, now);
@@ -571,7 +594,7 @@ mod tests {
             assert!(is_near(first[reads], rate * 0.75, tolerance), "{first:?}");
             assert!(is_near(second[reads], rate * 0.25, tolerance), "{second:?}");
             let cpu = Measure::CpuNanos as usize;
-            // 425 ns a request in all, shared out as 300 to 1000.
+            // The total of 425 ns per request is split between the slots in the ratio 300 to 1000.
             assert!(is_near(first[cpu] + second[cpu], rate * 425.0, tolerance));
             assert!(is_near(second[cpu] / first[cpu], 10.0 / 3.0, 2.0 * tolerance));
         }
@@ -584,7 +607,7 @@ mod tests {
             let mut sampler = Sampler::new(&load, 0, true);
             for number in 0..10_000_u32 {
                 let now = Instant(0).after(Duration::from_millis(1) * number);
-                // Reading and sending.
+                // Simulate socket I/O.
                 if number % batch_len == 0 {
                     sampler.hear();
                     CPU.set(CPU.get() + 1000);
@@ -633,7 +656,7 @@ mod tests {
                 sampler.tell(&load, at);
             }
         };
-        // A turn has one time.
+        // All requests of a batch share one timestamp.
         (0..2000).for_each(|_| request(1, Instant(1)));
         for tick in 1..36_000 {
             CPU.set(CPU.get() + 100_000);
@@ -660,7 +683,8 @@ mod tests {
     fn a_key_is_spread_from_one_rate_of_its_reads_until_another() {
         let (load, seed) = (Load::new(Instant(0), || 0), HashSeed::new(7));
         let at = |secs| Instant(0).after(Duration::from_secs(secs));
-        // Whether a key is spread after so many seconds more with as many requests each.
+        // Runs for `secs` more seconds at the given rates and returns whether the key is then
+        // hinted as hot.
         let mut second = 1;
         let mut run = |secs, reads: f64, writes: f64| {
             for _ in 0..secs {

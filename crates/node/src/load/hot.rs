@@ -1,8 +1,10 @@
-//! The keys that are asked for most.
+//! Tracks the most frequently requested keys.
 //!
-//! "Space-Saving" (Metwally, Agrawal, El Abbadi: Efficient computation of frequent and top-k elements in data streams, ICDT 2005) over the
-//! sample of [`super::Load`], with counts that fade: of [`ROWS`] keys each has a count, and a new key takes the place of the one with the least, and
-//! that count as what it may be too high by. A key with more than 1/[`ROWS`] of the requests that were measured of late is always among them.
+//! This is the Space-Saving algorithm (Metwally, Agrawal, El Abbadi: Efficient computation of
+//! frequent and top-k elements in data streams, ICDT 2005), applied with decaying counts to the
+//! samples of [`super::Load`]. It keeps counters for [`ROWS`] keys. A new key replaces the key with
+//! the smallest count and inherits that count as its error bound. Any key with more than 1/[`ROWS`]
+//! of the recent samples is guaranteed to be tracked.
 
 use std::collections::BTreeSet;
 
@@ -11,34 +13,35 @@ use ringhold_types::time::Instant;
 
 use super::WINDOWS;
 
-/// Keys that are kept.
+/// Number of tracked keys.
 const ROWS: usize = 256;
 const _: () = assert!(ROWS.is_power_of_two(), "the tree of the least is complete");
-/// Longer keys are not looked at, in bytes.
+/// Maximum length of a tracked key, in bytes. Longer keys are ignored.
 pub(crate) const KEY_LEN_MAX: usize = 1024;
 
-/// A key that is asked for often.
+/// A frequently requested key.
 #[derive(Clone, Debug, PartialEq)]
 pub struct HotKey {
     /// The namespace of the key.
     pub namespace: NamespaceId,
     /// The key.
     pub key: Box<[u8]>,
-    /// What it is listed for, a second: requests, or bytes of requests and answers.
+    /// Lower bound on the ranked quantity per second: requests, or request and reply bytes.
     pub rate: f64,
-    /// By how much that may be too low.
+    /// Maximum amount by which `rate` underestimates the true value.
     pub error: f64,
 }
 
-/// The keys with the most of something.
+/// A top-k sketch that ranks keys by one quantity.
 #[derive(Debug, Default)]
 pub(super) struct HotKeys {
     at: Instant,
     rows: Vec<Row>,
-    /// The [`glance`] of each row's key, and its number.
+    /// The [`glance`] of each row's key, paired with the row index.
     index: BTreeSet<(u64, usize)>,
-    /// A tournament tree (Knuth, "The Art of Computer Programming", volume 3, section 5.4.1), once there are [`ROWS`] rows: node `n` has the number of a
-    /// row with the least rate under nodes `2n` and `2n + 1`, and row `r` is node `ROWS + r`.
+    /// Tournament tree for finding the minimum (Knuth, "The Art of Computer Programming", volume 3,
+    /// section 5.4.1), built once all [`ROWS`] rows are in use. Node `n` holds the index of the row
+    /// with the lowest rate under nodes `2n` and `2n + 1`. Row `r` is leaf `ROWS + r`.
     least: Vec<usize>,
 }
 
@@ -46,13 +49,13 @@ pub(super) struct HotKeys {
 struct Row {
     namespace: NamespaceId,
     key: Vec<u8>,
-    /// A second, unless the rates do not fade: then it is a sum.
+    /// Rate per second, or a plain sum if the sketch is never decayed.
     rate: f64,
-    /// So much of it may be of others.
+    /// The part of `rate` that was inherited from evicted keys.
     error: f64,
 }
 
-/// Tells most keys apart at once: what they begin and end with, and their length.
+/// Returns a cheap fingerprint of a key, computed from its first bytes, last bytes and length.
 fn glance(key: &[u8]) -> u64 {
     let number = |bytes: [u8; 8]| u64::from_le_bytes(bytes);
     let ends = match (key.first_chunk(), key.last_chunk()) {
@@ -63,7 +66,7 @@ fn glance(key: &[u8]) -> u64 {
 }
 
 impl HotKeys {
-    /// Lets all rates fade up to `now`; that changes no order among them.
+    /// Decays all rates to `now`, which preserves their order.
     pub(super) fn fade(&mut self, now: Instant) {
         let past = now.since(self.at).as_secs_f64();
         let left = (-past / WINDOWS[0].as_secs_f64()).exp();
@@ -74,7 +77,7 @@ impl HotKeys {
         }
     }
 
-    /// Adds so much to what a key has.
+    /// Adds `rate` to a key's counter.
     pub(super) fn add(&mut self, (namespace, key): (NamespaceId, &[u8]), rate: f64) {
         let glance = glance(key);
         let mut alike = self.index.range((glance, 0)..(glance, ROWS)).map(|(_, idx)| *idx);
@@ -90,7 +93,8 @@ impl HotKeys {
         }
     }
 
-    /// Gives a key a new row, or else the one with the least rate; its number.
+    /// Assigns a row to a new key and returns its index. If the sketch is full, evicts the key with
+    /// the lowest rate.
     fn admit(&mut self, namespace: NamespaceId, key: &[u8]) -> usize {
         let idx = self.least.get(1).copied().unwrap_or(self.rows.len());
         if let Some(row) = self.rows.get_mut(idx) {
@@ -104,18 +108,19 @@ impl HotKeys {
         idx
     }
 
-    /// Finds the least row of a node of the tree anew.
+    /// Recomputes one node of the tournament tree from its children.
     fn play(&mut self, node: usize) {
         let (one, other) = (self.least[2 * node], self.least[2 * node + 1]);
         self.least[node] = if self.rows[other].rate < self.rows[one].rate { other } else { one };
     }
 
-    /// What each key certainly has, a second.
+    /// Returns each key with the lower bound on its rate per second.
     pub(super) fn rates(&self) -> impl Iterator<Item = (&[u8], f64)> {
         self.rows.iter().map(|row| (row.key.as_slice(), row.rate - row.error))
     }
 
-    /// The `count` hottest ones, the first first. Those that may just have taken the place of another are none.
+    /// Returns the `count` hottest keys in descending order, omitting keys whose count is mostly
+    /// inherited error.
     pub(super) fn first(&self, count: usize) -> Vec<HotKey> {
         let sure = |row: &Row| HotKey {
             namespace: row.namespace,
@@ -142,7 +147,7 @@ mod tests {
     fn a_new_key_takes_the_place_of_the_least_and_a_known_one_keeps_its_own() {
         let (mut keys, mut prng) = (HotKeys::default(), Prng::new(2));
         for _ in 0..20_000 {
-            // Many look alike at a glance.
+            // Many of these keys have the same fingerprint.
             let key = format!("begins so {} ends with {}", prng.below(30), prng.below(10));
             let namespace = NamespaceId(u16::from(prng.chance(1, 2)));
             let rate = if prng.chance(1, 2) { 1.0 } else { 7.0 };
@@ -180,10 +185,10 @@ mod tests {
         };
         run(&mut keys, b"first");
         let first = &keys.first(1)[0];
-        // A fiftieth of a thousand a second.
+        // The true rate is 20 per second: 2% of 1,000.
         assert_eq!(&*first.key, b"first");
         assert!(first.rate <= 30.0 && first.rate + first.error >= 15.0, "{first:?}");
-        // None of the hundred thousand others is.
+        // None of the 100,000 other keys is reported as hot.
         assert_eq!(keys.first(ROWS).len(), 1);
         run(&mut keys, b"second");
         assert_eq!(&*keys.first(1)[0].key, b"second");

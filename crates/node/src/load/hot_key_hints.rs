@@ -1,11 +1,11 @@
-//! The keys that clients had better ask any node for (docs/design/hot-keys.md).
+//! The keys whose reads clients should spread across all nodes (docs/design/hot-keys.md).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// There are so many at a time.
+/// Maximum number of hinted keys.
 const KEYS: usize = 8;
 
-/// The hashes of these keys, and 0 after the last one.
+/// Hashes of the hinted keys, padded with zeros.
 #[derive(Debug, Default)]
 pub(super) struct Spread([AtomicU64; KEYS]);
 
@@ -15,13 +15,13 @@ impl Spread {
         all.take_while(|hash| *hash != 0)
     }
 
-    /// Whether the key with this hash is one.
+    /// Returns whether the key with this hash is hinted.
     #[inline]
     pub(super) fn has(&self, hash: u64) -> bool {
         self.hashes().any(|it| it == hash)
     }
 
-    /// From now on it is the first ones of these.
+    /// Replaces the set with the first [`KEYS`] of `hashes`.
     pub(super) fn set(&self, hashes: impl Iterator<Item = u64>) {
         let hashes = hashes.chain(std::iter::repeat(0));
         self.0.iter().zip(hashes).for_each(|(place, hash)| place.store(hash, Ordering::Relaxed));

@@ -1,4 +1,4 @@
-//! Keys that were measured.
+//! A buffer of sampled keys.
 
 use ringhold_types::id::NamespaceId;
 
@@ -7,11 +7,12 @@ use super::Amounts;
 /// A key and its namespace.
 pub(crate) type Key<'a> = (NamespaceId, &'a [u8]);
 
-/// Keys, each with what was measured of it. They have one buffer, which is used again: who measures allocates nothing in the long run.
+/// Sampled keys with their costs. The keys share one reusable buffer, so sampling does not allocate
+/// in the steady state.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Keys {
     text: Vec<u8>,
-    /// Each with its length.
+    /// Namespace, length and cost of each key in `text`.
     rows: Vec<(NamespaceId, usize, Amounts)>,
 }
 

@@ -1,9 +1,12 @@
-//! What slots cost in the long run, for who decides where they go.
+//! Long-term load estimates per slot, used for load balancing.
 //!
-//! Over five minutes a slot with few requests is told much better than over ten seconds, and what has changed a moment ago is not
-//! told at all. So of each slot the long rate counts unless the short one differs by more than chance, and that one unless the last seconds do: a rate that fades is half
-//! of what was before when clients have asked for other keys for seven seconds, and who balances by that moves the wrong slots. What has changed at many slots by too little
-//! to be seen at any of them is shared out among them.
+//! For a slot with few requests, a five-minute average is far more accurate than a ten-second one,
+//! but it misses recent changes. Each slot therefore uses the long-window rate unless the
+//! short-window rate differs significantly, and the short-window rate unless the rate of the last
+//! few seconds differs significantly. The last step matters because the short window still shows
+//! half the old rate seven seconds after clients switch keys, and balancing on that would move the
+//! wrong slots. A change that is spread over many slots, and too small to detect in any one, is
+//! distributed proportionally among them.
 
 use std::sync::PoisonError;
 
@@ -13,57 +16,67 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::{Amounts, Load, MEASURES, Measure, Row, WINDOWS, add, left, seen};
 
-/// Rates that differ by so many standard deviations do not do so by chance.
+/// Number of standard deviations at which a difference between two rates is significant.
 const DEVIATIONS: f64 = 4.0;
-/// Clients go on to ask for a slot that has gone until they know. What that costs is over when anything is decided by it, so it does not count for so long.
+/// How long requests for a slot are ignored after it moves away. Clients keep sending them until
+/// they learn of the move, and this load is gone before any balancing decision could use it.
 const NEWS_TAKE: Duration = Duration::from_secs(5);
-/// Of so many requests that were measured, the number deviates by a quarter: what a slot with fewer costs is told by the others too. So it is where most have more, unless it
-/// stands out by more standard deviations than any of thousands does by chance.
+/// Sample counts needed to trust a slot's own estimate. Below them, the estimate is blended with
+/// those of other slots.
+///
+/// With 16 samples the standard deviation is 25%. A slot must also exceed the median by more
+/// standard deviations than any one of thousands of slots would by chance.
 const KNOWN_FROM: f64 = 16.0;
 const STANDS_OUT: f64 = 6.0;
-/// Time is parted in pieces of this length. The last seconds are the piece that is not over and the one before.
+/// Length of a checkpoint interval. "The last few seconds" are the current interval and the
+/// previous one.
 const PIECE_NANOS: u64 = 2_500_000_000;
 
-/// The short rates of a slot at the start of a piece of time in which it was asked for.
+/// A slot's short-window rates at the start of an interval in which it received requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Mark {
     at: Instant,
     rates: Amounts,
 }
 
-/// A slot whose load is as it was for long.
+/// A slot whose load has not changed significantly.
 #[derive(Clone, Copy, Debug)]
 struct Steady {
     slot: Slot,
-    /// Per second.
+    /// Rates per second.
     amounts: Amounts,
-    /// So many of its requests, measured in so many seconds, would tell as much as what is known: that fades with time.
+    /// Effective sample count and observation time: an undecayed measurement with these values
+    /// would be as accurate as the decayed one.
     measured: f64,
     seconds: f64,
 }
 
-/// The load of a node, parted by who answers for it.
+/// A node's long-term load, split into its own slots and the remainder.
 #[derive(Clone, Debug)]
 pub struct Settled {
-    /// Per second, of what moves with no slot: requests without a key, and those for other nodes.
+    /// Per-second load that does not move with any slot: keyless requests and requests for other
+    /// nodes.
     pub rest: Amounts,
-    /// The part of it that is for other nodes.
+    /// The part of `rest` that consists of requests for other nodes.
     pub elsewhere: Amounts,
-    /// Per second, of each slot of this node that was asked for, in ascending order.
+    /// Per-second load of each local slot that has received requests, in slot order.
     pub slots: Vec<(Slot, Amounts)>,
 }
 
 impl Load {
-    /// What the slots of this node cost, which are `ours`. A slot that it was not asked about before as its own is measured anew from now on. `pause` is called again and again.
+    /// Estimates the long-term load, given that this node serves the slots in `ours`.
+    ///
+    /// Measurement restarts for slots gained or lost since the previous call. `pause` is called
+    /// periodically.
     #[must_use]
     pub fn settled(&self, now: Instant, ours: &SlotSet, mut pause: impl FnMut()) -> Settled {
         self.note_ours(now, ours);
         let (mut rest, mut elsewhere) = ([0.0; MEASURES], [0.0; MEASURES]);
-        // What slots whose long rates are told have of late, together.
+        // Sum of the latest rates of the slots that use their long-window rates.
         let mut short_sum = rest;
         let (mut told, mut steady) = (Vec::new(), Vec::new());
         let look = |slot: Option<Slot>, mut row: Row| {
-            // It may have been added to since this began.
+            // The row may have been updated since the scan started.
             let now = now.max(row.at);
             row.fade(now);
             let [mut short, long] = row.rates_at(now, self.began);
@@ -71,7 +84,7 @@ impl Load {
             if row.differ([&latest, &short], past) {
                 short = latest;
             } else {
-                // A rate that fades has seen twice its window.
+                // An EWMA has the variance of a plain average over twice its window.
                 past = 2 * WINDOWS[0];
             }
             let has_changed = row.differ([&short, &long], past);
@@ -105,7 +118,8 @@ impl Load {
         Settled { rest, elsewhere, slots: told }
     }
 
-    /// Begins anew with slots that came or went: what clients ask of who is not their primary costs something else.
+    /// Resets the rates of slots that this node gained or lost, because requests cost a different
+    /// amount on a node that is not the primary.
     fn note_ours(&self, now: Instant, ours: &SlotSet) {
         let mut known = self.ours.lock().unwrap_or_else(PoisonError::into_inner);
         let before = known.replace(ours.clone());
@@ -119,10 +133,12 @@ impl Load {
     }
 }
 
-/// Tells slots of which few requests were measured to be more like each other than they seem.
+/// Shrinks the estimates of slots with few samples toward their common mean.
 ///
-/// Of thousands of such slots those that seem heaviest are so by chance, and who moves them for what they seem to cost moves next to nothing. How far each is
-/// believed is its credibility, by how much slots differ beyond chance (H. Bühlmann, E. Straub, "Glaubwürdigkeit für Schadensätze", 1970).
+/// Among thousands of such slots, the apparently heaviest are just sampling noise, and moving them
+/// would shift almost no load. Each slot's own estimate is weighted by its credibility, which
+/// depends on how much the slots differ beyond chance (H. Bühlmann, E. Straub, "Glaubwürdigkeit für
+/// Schadensätze", 1970).
 fn share_doubt(slots: &mut [Steady]) {
     let mut counts: Vec<f64> = slots.iter().map(|row| row.measured).collect();
     let middle = counts.len() / 2;
@@ -131,12 +147,12 @@ fn share_doubt(slots: &mut [Steady]) {
     }
     let (_, median, _) = counts.select_nth_unstable_by(middle, f64::total_cmp);
     let known_from = KNOWN_FROM.max(*median + STANDS_OUT * median.sqrt());
-    // Who came less than a second ago says nothing yet.
+    // Skip slots that have been observed for less than a second.
     let mut few: Vec<&mut Steady> =
         slots.iter_mut().filter(|row| row.measured < known_from && row.seconds >= 1.0).collect();
     let sum = |of: &dyn Fn(&Steady) -> f64| few.iter().map(|row| of(row)).sum::<f64>();
     let seconds = sum(&|row| row.seconds);
-    // Requests that are measured of one slot a second, and how far slots differ in that.
+    // Estimate the mean sample rate per slot and its variance between slots.
     let mean = sum(&|row| row.measured) / seconds;
     if few.len() < 2 || mean <= 0.0 {
         return;
@@ -159,17 +175,19 @@ fn share_doubt(slots: &mut [Steady]) {
 }
 
 impl Row {
-    /// The load of `slot`, which has these rates, as they are `now` at a node that runs since `began`.
+    /// Returns the steady-state estimate of `slot` with rates `amounts`, at `now` on a node started
+    /// at `began`.
     fn steady(mut self, slot: Slot, amounts: Amounts, (now, began): (Instant, Instant)) -> Steady {
         self.fade(now);
         let [_, seen] = seen(now.since(began.max(self.since)));
         let [_, measured] = self.measured;
-        // The variance of a count that fades is half of what it is of one that does not, once it has seen its window.
+        // Once its window is full, a decaying count has half the variance of a plain count.
         let seconds = WINDOWS[1].as_secs_f64() * seen / (1.0 - seen / 2.0);
         Steady { slot, amounts, measured: measured / seen * seconds, seconds }
     }
 
-    /// Notes the rates at the start of this piece of time, before the first request of it is added.
+    /// Saves a checkpoint of the rates at the start of the current interval. Must be called before
+    /// the interval's first sample is added.
     pub(super) fn mark(&mut self, now: Instant) {
         let at = Instant(now.0 - now.0 % PIECE_NANOS);
         if at > self.marks[1].at {
@@ -178,11 +196,12 @@ impl Row {
         }
     }
 
-    /// The rates of the last seconds alone, and how long these are.
+    /// Returns the rates over only the last few seconds, and the length of that period.
     fn latest(mut self, now: Instant, began: Instant) -> (Amounts, Duration) {
         self.fade(now);
         let from = Instant((now.0 - now.0 % PIECE_NANOS).saturating_sub(PIECE_NANOS));
-        // Nothing came between then and the first mark since. Without one nothing came at all.
+        // No samples arrived between `from` and the first later checkpoint. Without such a
+        // checkpoint, none arrived at all.
         let first = self.marks.iter().find(|mark| mark.at >= from);
         let mut rates = self.rates[0];
         let before = first.map_or(rates, |mark| {
@@ -196,7 +215,9 @@ impl Row {
         (rates, past)
     }
 
-    /// Whether the rates of a time of this length are others than those of a longer one, by number or by processor time. Of n requests that were measured the number deviates by its square root.
+    /// Returns whether the `short` rates, measured over `past`, differ significantly from the
+    /// `long` rates in requests or CPU time. A count of n samples has a standard deviation of
+    /// `sqrt(n)`.
     fn differ(&self, [short, long]: [&Amounts; 2], past: Duration) -> bool {
         let seen = (past.as_secs_f64() * self.measured[0]).max(1.0);
         let operations =
@@ -220,7 +241,7 @@ mod tests {
         Slot::new(number).expect("there is one")
     }
 
-    /// Tells `load` of so many requests a second on a slot, each measured.
+    /// Reports `per_second` requests per second on one slot to `load`, all of them sampled.
     fn ask(load: &Load, number: u16, seconds: core::ops::Range<u64>, per_second: u64) {
         for second in seconds {
             for part in 0..per_second {
@@ -238,7 +259,7 @@ mod tests {
     fn what_comes_while_it_is_told_makes_no_slot_seem_cheap() {
         let load = Load::new(Instant(0), || 0);
         (1..=200).for_each(|number| ask(&load, number, 0..60, 20));
-        // Time goes on to the next piece, and its first requests come.
+        // During the scan, the next interval starts and receives its first requests.
         let pause = || {
             let now = Instant(0).after(Duration::from_millis(60_100));
             let mut amounts = [0.0; MEASURES];
@@ -289,7 +310,7 @@ mod tests {
             let now = Instant(0).after(Duration::from_millis(100) * u32::from(tick));
             let mut amounts = [0.0; MEASURES];
             amounts[Measure::Reads as usize] = 1.0;
-            // Six requests a second among all, each time of another slot.
+            // Six requests per second in total, each on a different slot.
             if tick % 5 < 3 {
                 load.add(now, once((Some(slot(tick.wrapping_mul(7919) % count)), amounts)));
             }
@@ -301,7 +322,8 @@ mod tests {
         assert!((5.0..7.0).contains(&sum), "{sum}");
     }
 
-    /// The costliest of 2,000 slots, times their mean, when requests come at random and those of odd number have `times` as many as the others.
+    /// Returns the most expensive of 2,000 slots and its cost relative to the mean. Requests are
+    /// random, and odd slots get `times` as many as even slots.
     fn costliest(times: u64, seconds: u64) -> (Slot, f64) {
         let (load, mut prng) = (Load::new(Instant(0), || 0), Prng::new(1));
         let mut draw = |below| u16::try_from(prng.below(below)).expect("it is a small number");
@@ -328,7 +350,7 @@ mod tests {
 
     #[test]
     fn of_slots_that_are_alike_none_seems_to_cost_much_more_than_another() {
-        // Some 3 requests of each are measured, 16, and 80.
+        // These durations give about 3, 16 and 80 samples per slot.
         for seconds in [60, 320, 1600] {
             let (_, cost) = costliest(1, seconds);
             assert!(cost < 1.4, "{cost} after {seconds} s");
@@ -359,7 +381,7 @@ mod tests {
         ask(&load, 1, 0..100, 50);
         let first = [1].map(slot).into_iter().collect();
         assert!(reads(&load.settled(at(100), &first, || {}), 1) > 45.0);
-        // Clients go on to ask this node for some of it.
+        // Clients keep sending some requests for the lost slot to this node.
         let other = [2].map(slot).into_iter().collect();
         assert!(load.settled(at(100), &other, || {}).rest[Measure::Reads as usize] < 0.1);
         ask(&load, 1, 100..105, 3000);

@@ -1,7 +1,7 @@
-//! What `HOTKEYS` measures: the keys that took most from one moment to another.
+//! `HOTKEYS` sessions, which find the most expensive keys over a period of time.
 //!
-//! It is made of the same sample as everything else about load, so that it costs nothing beside; the keys are found as in [`super::hot`],
-//! without fading.
+//! A session uses the same samples as all other load statistics, so it adds no measurement cost.
+//! Keys are ranked as in [`super::hot`], but without decay.
 
 use ringhold_cluster::map::slot_set::SlotSet;
 use ringhold_types::slot::Slot;
@@ -10,36 +10,37 @@ use ringhold_types::time::{Duration, Instant, Now};
 use super::hot::HotKeys;
 use super::{Amounts, HotKey, Keys, MEASURES, Measure, add};
 
-/// By what the keys are told: processor time, and bytes.
+/// The key rankings: by CPU time and by bytes.
 const BY: [&[Measure]; 2] = [&[Measure::CpuNanos], &[Measure::BytesIn, Measure::BytesOut]];
 
-/// What is to be measured.
+/// Options of a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// Whether keys are told by processor time, and by bytes.
+    /// Whether to report keys by CPU time and by bytes, respectively.
     pub(crate) metrics: [bool; 2],
-    /// So many keys of each.
+    /// Number of keys to report per ranking.
     pub(crate) count: usize,
-    /// It ends by itself after this.
+    /// Time after which the session stops automatically.
     pub(crate) duration: Option<Duration>,
-    /// What was asked for; all that is measured is a sample, and stands for the whole.
+    /// The requested sampling ratio. It has no effect: measurements are always sampled and scaled
+    /// up.
     pub(crate) sample: i64,
-    /// The slots whose keys are told; `None`: all.
+    /// The slots whose keys are tracked. `None` means all slots.
     pub(crate) slots: Option<SlotSet>,
 }
 
-/// What was measured.
+/// Results of a session.
 #[derive(Debug)]
 pub(crate) struct Told {
     pub(crate) plan: Plan,
     pub(crate) is_active: bool,
     pub(crate) began: Now,
     pub(crate) duration: Duration,
-    /// Of all requests, and of those on the slots of the plan.
+    /// Totals for all requests, and for requests on the selected slots.
     pub(crate) totals: [Amounts; 2],
-    /// The processor time that the process used meanwhile, in microseconds: its own, and the system's.
+    /// User and system CPU time that the process used during the session, in microseconds.
     pub(crate) cpu: [u64; 2],
-    /// The keys that took most, by processor time in nanoseconds, and by bytes; the first first.
+    /// The top keys by CPU time in nanoseconds and by bytes, in descending order.
     pub(crate) keys: [Vec<HotKey>; 2],
 }
 
@@ -49,32 +50,35 @@ struct Session {
     began: Now,
     ended: Option<Instant>,
     totals: [Amounts; 2],
-    /// What the process had used when it began, and when it had ended.
+    /// CPU time of the process at the start and at the end of the session.
     cpu_before: [u64; 2],
     cpu_after: Option<[u64; 2]>,
     keys: [HotKeys; 2],
 }
 
 impl Session {
-    /// When it ended, if it has.
+    /// Returns the time at which the session ended, or `None` if it is still active.
     fn ended(&self, now: Instant) -> Option<Instant> {
         let over = self.plan.duration.map(|duration| self.began.instant.after(duration));
         self.ended.or_else(|| over.filter(|&over| now >= over))
     }
 }
 
-/// A session of `HOTKEYS`, if there is one.
+/// The current or most recent `HOTKEYS` session, if any.
 #[derive(Debug, Default)]
 pub(crate) struct Tracking(Option<Session>);
 
 impl Tracking {
-    /// Whether something is measured.
+    /// Returns whether a session is active.
     pub(crate) fn is_active(&self, now: Instant) -> bool {
         self.0.as_ref().is_some_and(|session| session.ended(now).is_none())
     }
 
-    /// Begins to measure, and forgets what was measured before. `cpu_before`: what the process has used up to now, as in [`Told`]. False: something else is measured. What is measured
-    /// already goes on: nodes may be asked twice when the map changes.
+    /// Starts a session and discards the previous results. `cpu_before` is the process's CPU time
+    /// so far, in the format of [`Told`].
+    ///
+    /// Returns false if a session with different options is active. An active session with the same
+    /// options continues, because a node may receive the command twice when the map changes.
     pub(crate) fn start(&mut self, plan: Plan, began: Now, cpu_before: [u64; 2]) -> bool {
         if self.is_active(began.instant) {
             return self.0.as_ref().is_some_and(|session| session.plan == plan);
@@ -85,7 +89,7 @@ impl Tracking {
         true
     }
 
-    /// Ends it. False: there was nothing to end.
+    /// Stops the session. Returns false if none was active.
     pub(crate) fn stop(&mut self, now: Instant, cpu: [u64; 2]) -> bool {
         let is_active = self.is_active(now);
         if let Some(session) = self.0.as_mut().filter(|_| is_active) {
@@ -94,12 +98,12 @@ impl Tracking {
         is_active
     }
 
-    /// Forgets it.
+    /// Discards the session and its results.
     pub(crate) fn reset(&mut self) {
         self.0 = None;
     }
 
-    /// Takes what a worker has measured.
+    /// Adds a worker's samples to the active session.
     pub(super) fn add(&mut self, now: Instant, sample: &[(Option<Slot>, Amounts)], keys: &Keys) {
         let Some(session) = self.0.as_mut().filter(|session| session.ended(now).is_none()) else {
             return;
@@ -119,12 +123,13 @@ impl Tracking {
         }
     }
 
-    /// What was measured up to `now`, when the process has used so much.
+    /// Returns the results up to `now`, given the process's current CPU time `cpu`.
     pub(crate) fn told(&mut self, now: Instant, cpu: [u64; 2]) -> Option<Told> {
         let session = self.0.as_mut()?;
         let ended = session.ended(now);
         let after = match ended {
-            // If it ended by itself nobody looked then.
+            // If the session timed out, the CPU time was not read at that moment, so use the
+            // current value.
             Some(_) => *session.cpu_after.get_or_insert(cpu),
             None => cpu,
         };
