@@ -537,7 +537,7 @@ mod tests {
     }
 
     fn slot(number: u16) -> Slot {
-        Slot::new(number).expect("there is one")
+        Slot::new(number).expect("the slot number is valid")
     }
 
     /// Returns the rates of two slots after ten seconds of requests. The first slot gets three
@@ -668,7 +668,7 @@ mod tests {
             let begun = sampler.prepare(&[slot(number)], false);
             sampler.begin(&load, begun);
             CPU.set(CPU.get() + 100);
-            let (begun, cpu) = sampler.end(&load).expect("it is measured");
+            let (begun, cpu) = sampler.end(&load).expect("the request is sampled");
             sampler.keep(begun, [1, 0, 0, 0, 0, 0, cpu]);
             sampler.tell(&load, at);
         };
@@ -676,7 +676,7 @@ mod tests {
         let told = load.slots(late);
         let cpu = Measure::CpuNanos as usize;
         assert!(is_near(told[1].total[0], 1.0, 0.01) && told[1].total[cpu] < 200_000.0, "{told:?}");
-        assert!(told[0].total[0] > 1000.0, "and most of the others were told: {told:?}");
+        assert!(told[0].total[0] > 1000.0, "most earlier requests were reported: {told:?}");
     }
 
     #[test]
@@ -701,7 +701,7 @@ mod tests {
         };
         assert!(!run(60, 2000.0, 9000.0), "writes do not count");
         assert!(run(60, 4000.0, 0.0));
-        assert!(run(60, 1000.0, 0.0), "its clients ask other nodes too");
+        assert!(run(60, 1000.0, 0.0), "the key stays hot while its reads are spread");
         assert!(!run(60, 500.0, 0.0));
         assert!(!run(60, 2000.0, 0.0));
         assert!(!load.is_spread(seed.hash(b"another")) && !load.is_spread(0));
@@ -715,7 +715,7 @@ mod tests {
         let rate = |secs| load.slots(at(secs))[0].rates.map(|rates| rates[0]);
         let [late, early] = [rate(100), rate(110)];
         assert!(is_near(late[0], 100.0, 0.01) && is_near(early[0], 36.8, 0.01));
-        assert!(early[1] > 0.85 * late[1], "the long window forgets slowly");
+        assert!(early[1] > 0.85 * late[1], "the long window decays slowly");
         assert!(is_near(load.slots(at(1000))[0].total[0], 1000.0, 0.001));
     }
 }

@@ -15,7 +15,7 @@ use super::WINDOWS;
 
 /// Number of tracked keys.
 const ROWS: usize = 256;
-const _: () = assert!(ROWS.is_power_of_two(), "the tree of the least is complete");
+const _: () = assert!(ROWS.is_power_of_two(), "the tournament tree must be complete");
 /// Maximum length of a tracked key, in bytes. Longer keys are ignored.
 pub(crate) const KEY_LEN_MAX: usize = 1024;
 

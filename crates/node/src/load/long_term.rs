@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     fn slot(number: u16) -> Slot {
-        Slot::new(number).expect("there is one")
+        Slot::new(number).expect("the slot number is valid")
     }
 
     /// Reports `per_second` requests per second on one slot to `load`, all of them sampled.
@@ -317,7 +317,7 @@ mod tests {
         }
         let ours = (0..count).map(slot).collect();
         let settled = load.settled(Instant(0).after(Duration::from_secs(300)), &ours, || {});
-        assert_eq!(settled.slots.len(), usize::from(count), "each once");
+        assert_eq!(settled.slots.len(), usize::from(count), "each slot appears once");
         let sum: f64 = (0..count).map(|number| reads(&settled, number)).sum();
         assert!((5.0..7.0).contains(&sum), "{sum}");
     }
@@ -326,7 +326,7 @@ mod tests {
     /// random, and odd slots get `times` as many as even slots.
     fn costliest(times: u64, seconds: u64) -> (Slot, f64) {
         let (load, mut prng) = (Load::new(Instant(0), || 0), Prng::new(1));
-        let mut draw = |below| u16::try_from(prng.below(below)).expect("it is a small number");
+        let mut draw = |below| u16::try_from(prng.below(below)).expect("the number fits in a u16");
         for tick in 0..100 * seconds {
             let number = draw(1000) * 2 + u16::from(draw(1 + times) > 0);
             let mut amounts = [0.0; MEASURES];
@@ -344,7 +344,7 @@ mod tests {
             .map(|(slot, amounts)| (*slot, amounts[Measure::CpuNanos as usize]));
         let mean = costs.clone().map(|(_, cost)| cost).sum::<f64>() / 2000.0;
         let costliest = costs.max_by(|(_, one), (_, other)| one.total_cmp(other));
-        let (slot, cost) = costliest.expect("there are slots");
+        let (slot, cost) = costliest.expect("at least one slot has load");
         (slot, cost / mean)
     }
 
