@@ -1,4 +1,5 @@
-//! What a node tells its clients of changes: read or refused, and the same when written again.
+//! Fuzzes the invalidation messages that a node sends to clients. Input is either rejected or
+//! round-trips.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Operations of slots: read or refused, and the same when written again.
+//! Fuzzes the codec for replicated slot operations. Input is either rejected or round-trips.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

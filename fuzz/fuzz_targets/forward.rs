@@ -1,4 +1,5 @@
-//! Requests and answers between two nodes' workers: read or refused, and the same when written again.
+//! Fuzzes the codec for requests and replies forwarded between nodes. Input is either rejected or
+//! round-trips.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,5 @@
-//! The first frame of a connection between nodes: whoever sends whatever, it is read or refused.
+//! Fuzzes the first frame of a peer connection. Any input is either decoded or rejected, without a
+//! panic.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,6 +1,7 @@
-//! HTTP/1.1: a head means the same however it is split, its parts are where they are said to be, and nothing panics.
+//! Fuzzes the HTTP/1.1 request head decoder. The result must not depend on how the input is split,
+//! reported offsets must be valid, and nothing may panic.
 //!
-//! The first byte says how long the pieces are.
+//! The first byte selects the chunk size.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

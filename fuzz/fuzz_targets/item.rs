@@ -1,4 +1,5 @@
-//! The codec of items: whatever is encoded is decoded, and what is changed in place is all that changes.
+//! Fuzzes the item codec. Every item must round-trip, and in-place updates must change only their
+//! own field.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

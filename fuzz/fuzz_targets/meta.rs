@@ -1,4 +1,5 @@
-//! The metadata log: whatever peers send, a node goes on, keeps its invariants, and writes files that can be read.
+//! Fuzzes the metadata log with arbitrary peer messages. The node must keep running, maintain its
+//! invariants and write readable files.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,5 @@
-//! Files of the metadata log: whatever they hold, they are read or refused; what is read starts a node.
+//! Fuzzes the files of the metadata log. A file is either rejected or good enough to start a node
+//! from.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

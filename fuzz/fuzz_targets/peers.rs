@@ -1,4 +1,4 @@
-//! Frames of another member: each is read, or ends its connection.
+//! Fuzzes frames received from a peer. Each frame is either decoded or closes the connection.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,6 +1,7 @@
-//! Replies of RESP: whatever a server sends means the same however it is split, and never panics.
+//! Fuzzes the RESP reply decoder. The result must not depend on how the input is split, and nothing
+//! may panic.
 //!
-//! The first byte says how long the pieces are.
+//! The first byte selects the chunk size.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -17,7 +18,8 @@ fn meaning(bytes: &[u8], piece: usize) -> (Vec<String>, Option<ReplyError>) {
                 Ok(Some(reply)) => {
                     assert!(bytes[at..end].starts_with(reply.bytes) && !reply.bytes.is_empty());
                     let items: Vec<Item<'_>> = reply.items().collect();
-                    // An aggregate's elements are all there: each item but the first is counted by one before it.
+                    // Aggregates must be complete: every item except the first is counted by an
+                    // earlier item.
                     let counted: usize = items.iter().filter_map(Item::elements).sum();
                     let attributes = items.iter().filter(|item| matches!(item, Item::Attribute(_)));
                     assert_eq!(items.len(), 1 + counted + attributes.count());

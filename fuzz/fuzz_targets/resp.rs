@@ -1,6 +1,7 @@
-//! RESP: whatever comes means the same however it is split, and never panics.
+//! Fuzzes the RESP command decoder. The result must not depend on how the input is split, and
+//! nothing may panic.
 //!
-//! The first byte says how long the pieces are.
+//! The first byte selects the chunk size.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

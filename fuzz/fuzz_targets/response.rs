@@ -1,6 +1,8 @@
-//! Responses of HTTP/1.1: whatever a server sends means the same however it is split, and never panics.
+//! Fuzzes the HTTP/1.1 response decoder. The result must not depend on how the input is split, and
+//! nothing may panic.
 //!
-//! The first byte says how long the pieces are, its top bit whether the request was `HEAD`.
+//! The low seven bits of the first byte select the chunk size. The top bit selects whether the
+//! request was `HEAD`.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

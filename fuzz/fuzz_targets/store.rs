@@ -1,5 +1,5 @@
-//! The engine: whatever is asked of it, a hit is what was written, every loss was told to the log, the limit holds, and
-//! the structures stay sound.
+//! Fuzzes the storage engine with arbitrary operations. Hits must return the last written value,
+//! every removal must be logged, and the memory limit and all invariants must hold.
 #![no_main]
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ use ringhold_types::time::UnixTime;
 
 type Content = (Vec<u8>, Deadlines, u32, String);
 
-/// Whatever the log says happened has happened.
+/// A reference model that applies every logged change to a plain map.
 #[derive(Default)]
 struct Twin {
     entries: BTreeMap<(NamespaceId, Vec<u8>), Content>,
@@ -71,7 +71,7 @@ fuzz_target!(|data: &[u8]| {
     let mut readers = Vec::new();
     for op in data.chunks_exact(6) {
         let ns = NamespaceId(u16::from(op[0] >> 7));
-        // Keys of few slots, some of them longer than a segment's quarter.
+        // Keys fall into a few slots, and some are longer than a quarter of a segment.
         let mut key = format!("{{{}}}{}", op[1] % 7, op[2] % 61).into_bytes();
         if op[1] > 250 {
             key.resize(usize::from(op[1]) * 40, b'k');

@@ -1,4 +1,7 @@
-//! The numbers that the shards of a node share: under `cfg(shuttle)` a test chooses between any two accesses who is next.
+//! The atomic type for counters that a node's shards share.
+//!
+//! Under `cfg(shuttle)` it is replaced by shuttle's, so that a test can switch threads between any
+//! two accesses.
 
 #[cfg(not(shuttle))]
 pub(crate) use core::sync::atomic::AtomicU64;

@@ -1,8 +1,8 @@
-//! The memory of a node: how it is divided, and the one account that never passes its limit.
+//! The memory budget of a node and its division into shards and segments.
 //!
-//! All shards take from the same [`Budget`] before they allocate and give back after they free, so
-//! that `used <= limit` holds at every instant (G1 of the design). `held` says what each shard has,
-//! and thereby which one should give.
+//! All shards charge the same [`Budget`] before they allocate and credit it after they free, so
+//! `used <= limit` holds at all times (guarantee G1 in docs/design/engine.md). The budget also
+//! tracks the usage of each shard, which determines the shard that should evict.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -15,63 +15,65 @@ use ringhold_types::slot::{SLOTS, Slot};
 use crate::atomic::AtomicU64;
 use crate::large::charge_of;
 
-/// The least memory an engine works with, in bytes.
+/// Minimum memory limit of an engine, in bytes.
 pub const LIMIT_MIN: u64 = 8 * MIB;
-/// The most shards of one node.
+/// Maximum number of shards per node.
 pub const SHARDS_MAX: u16 = 1024;
-/// A shard has at least so many segments, else fewer shards are made.
+/// Minimum number of segments per shard at startup. The shard count is reduced to meet it.
 const SHARD_SEGMENTS_MIN: u64 = 256;
-/// Segments a shard needs to work at all when the limit is lowered.
+/// Minimum number of segments per shard when the limit is lowered at run time.
 const SHARD_SEGMENTS_FLOOR: u64 = 40;
-/// Segments of a namespace's least quota, in each shard.
+/// Number of segments per shard in the smallest allowed namespace quota.
 const QUOTA_SEGMENTS_MIN: u64 = 8;
-/// The part of the limit that only backup entries may use: one in this many bytes (4 %).
+/// The limit divided by this (4%) is reserved for entries of backup slots.
 const RESERVE_PART: u64 = 25;
-/// The namespaces' directories take at most the limit divided by this.
+/// The table directories of all namespaces may use at most the limit divided by this.
 const DIRECTORIES_PART: u64 = 2;
-/// Values being received hold at most the limit divided by this.
+/// Values that are still being received may use at most the limit divided by this.
 const WRITING_PART: u64 = 8;
-/// Values held only by readers hold at most the limit divided by this.
+/// New large writes are rejected while removed values that readers still hold exceed the limit
+/// divided by this.
 const PINNED_PART: u64 = 4;
 const KIB: u64 = 1024;
 const MIB: u64 = 1024 * KIB;
 const GIB: u64 = 1024 * MIB;
 
-/// What the engine is made from.
+/// Configuration of a storage engine.
 #[derive(Clone, Copy, Debug)]
 pub struct EngineConfig {
-    /// All accounted memory, in bytes; at least [`LIMIT_MIN`].
+    /// Limit on all accounted memory, in bytes. At least [`LIMIT_MIN`].
     pub limit: u64,
-    /// The number of threads that will use the engine; at least 1.
+    /// Number of threads that will use the engine. At least 1.
     pub cores: usize,
-    /// The longest value, in bytes. `None`: 8 MiB, or an eighth of the limit if that is less.
+    /// Maximum value length, in bytes. `None` selects 8 MiB or an eighth of the limit, whichever is
+    /// less.
     pub value_len_max: Option<usize>,
 }
 
-/// Why an [`EngineConfig`] is refused.
+/// The reason why an [`EngineConfig`] is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConfigError {
-    /// The limit is below the least that works.
+    /// The memory limit is below the minimum.
     LimitTooLow {
-        /// The limit asked for, in bytes.
+        /// The requested limit, in bytes.
         limit: u64,
-        /// The least, in bytes.
+        /// The minimum limit, in bytes.
         min: u64,
     },
-    /// The limit is above what the segments of the shards can address.
+    /// The memory limit exceeds the range that the shards' segment ids can address.
     LimitTooHigh {
-        /// The limit asked for, in bytes.
+        /// The requested limit, in bytes.
         limit: u64,
-        /// The greatest, in bytes.
+        /// The maximum limit, in bytes.
         max: u64,
     },
     /// `cores` is 0.
     NoCores,
-    /// The longest value is above an eighth of the limit or above the fixed ceiling.
+    /// The maximum value length exceeds an eighth of the memory limit or the fixed ceiling.
     ValueTooLong {
-        /// The length asked for, in bytes.
+        /// The requested length, in bytes.
         len: usize,
-        /// The greatest, in bytes.
+        /// The largest allowed length, in bytes.
         max: usize,
     },
 }
@@ -95,27 +97,27 @@ impl fmt::Display for ConfigError {
 
 impl core::error::Error for ConfigError {}
 
-/// How the memory is divided; fixed while the process lives.
+/// The division of memory into shards and segments. Fixed for the lifetime of the process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Geometry {
-    /// The limit at start, in bytes.
+    /// Memory limit at startup, in bytes.
     pub limit: u64,
-    /// The length of a segment, in bytes; a power of two.
+    /// Segment size in bytes, a power of two.
     pub seg_len: usize,
-    /// The number of shards, a power of two.
+    /// Number of shards, a power of two.
     pub shards: usize,
-    /// The longest value, in bytes.
+    /// Maximum value length, in bytes.
     pub value_len_max: usize,
-    /// An item longer than this keeps its key and value outside the log, in bytes.
+    /// Size threshold in bytes. A longer item stores its key and value outside the log.
     pub large_len_min: usize,
 }
 
 impl Geometry {
-    /// Divides `config.limit`.
+    /// Derives the segment size and the shard count from `config`.
     ///
     /// # Errors
     ///
-    /// [`ConfigError`], whose variants say which number is out of its range.
+    /// Returns a [`ConfigError`] that identifies the setting that is out of range.
     pub fn new(config: &EngineConfig) -> Result<Self, ConfigError> {
         let limit = config.limit;
         if limit < LIMIT_MIN {
@@ -148,21 +150,23 @@ impl Geometry {
         Ok(Self { limit, seg_len, shards, value_len_max, large_len_min: seg_len / 4 })
     }
 
-    /// The shard that `slot` belongs to.
+    /// Returns the index of the shard that stores `slot`.
     #[inline]
     #[must_use]
     pub fn shard_of(&self, slot: Slot) -> usize {
         slot.index() & (self.shards - 1)
     }
 
-    /// The number of slots of each shard.
+    /// Returns the number of slots in each shard.
     #[must_use]
     pub fn slots_per_shard(&self) -> usize {
         usize::from(SLOTS) / self.shards
     }
 
-    /// The least quota of a namespace over all shards, in bytes: in each its tables, and segments enough that one can be
-    /// evicted while others are written.
+    /// Returns the smallest allowed namespace quota, in bytes summed over all shards.
+    ///
+    /// In each shard, the quota must cover the table directory and enough segments to evict one
+    /// while others are being written.
     #[must_use]
     pub fn quota_min(&self) -> u64 {
         let seg_len = u64::try_from(self.seg_len).unwrap_or(u64::MAX);
@@ -175,39 +179,40 @@ impl Geometry {
     }
 }
 
-/// For whom memory is taken.
+/// The class of an allocation, which determines how much of the limit it may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BudgetClass {
-    /// For entries of primary slots and everything else: all but the reserve.
+    /// Entries of primary slots and all other allocations. These may not use the backup reserve.
     Common,
-    /// For entries applied to backup slots: up to the limit.
+    /// Entries applied to backup slots. These may use the whole limit.
     Backup,
 }
 
-/// The account of all accounted memory of a node; shared by its shards.
+/// The memory account of a node, shared by all of its shards.
 #[derive(Debug)]
 pub struct Budget {
     limit: AtomicU64,
     used: AtomicU64,
-    /// Bytes of large values whose writers are not committed; part of `used`.
+    /// Bytes of large values that are not committed yet. Included in `used`.
     writing: AtomicU64,
-    /// Bytes of large values that the store gave up and readers still hold; part of `used`.
+    /// Bytes of large values that were removed from the store but are still held by readers.
+    /// Included in `used`.
     pinned: AtomicU64,
-    /// The number of backup slots of the node: the reserve exists while it is not 0.
+    /// Number of backup slots on this node. The backup reserve applies only while this is nonzero.
     backups: AtomicU64,
-    /// Bytes of the namespaces' directories; part of `used`, and never evicted.
+    /// Bytes of the namespaces' table directories. Included in `used` and never evicted.
     directories: AtomicU64,
-    /// By shard, what is used and can be evicted: all but `writing` and `pinned`.
+    /// Bytes charged to each shard. Excludes `writing` and `pinned`, which eviction cannot free.
     held: Box<[AtomicU64]>,
-    /// The least and the greatest limit that the shards can work with, in bytes.
+    /// Minimum and maximum limit that this geometry supports, in bytes.
     limits: (u64, u64),
-    /// The number of the next grant that is refused whatever there is; 0: none.
+    /// Fault injection: the nth charge from now fails even if memory is free. 0 disables it.
     #[cfg(test)]
     pub(crate) refuse_in: AtomicU64,
 }
 
 impl Budget {
-    /// The account of an engine of this geometry, with nothing used.
+    /// Creates an empty budget for an engine with the given geometry.
     #[must_use]
     pub fn new(geometry: &Geometry) -> Arc<Self> {
         let shards = u64::try_from(geometry.shards).unwrap_or(u64::MAX);
@@ -227,52 +232,55 @@ impl Budget {
         })
     }
 
-    /// Charges `bytes` for the caller's own memory (replication tails, fill leases). False, and
-    /// nothing charged, when it would pass the limit.
+    /// Charges `bytes` of the caller's own memory, such as replication logs and fill leases.
+    ///
+    /// Returns false and charges nothing if the limit would be exceeded.
     #[must_use]
     pub fn charge(&self, bytes: u64) -> bool {
         self.raise(bytes, self.limit())
     }
 
-    /// Charges `bytes` that are taken already, even past the limit.
+    /// Charges `bytes` that are already allocated, even if that exceeds the limit.
     pub(crate) fn hold(&self, bytes: u64) {
         self.used.fetch_add(bytes, Relaxed);
     }
 
-    /// Gives back what [`Budget::charge`] took.
+    /// Releases bytes that were charged with [`Budget::charge`].
     ///
     /// # Panics
     ///
-    /// When more is given back than was taken.
+    /// Panics if more bytes are released than were charged.
     pub fn release(&self, bytes: u64) {
         let before = self.used.fetch_sub(bytes, Relaxed);
         assert!(before >= bytes, "no more is given back than was taken");
     }
 
-    /// The limit, in bytes.
+    /// Returns the memory limit, in bytes.
     #[must_use]
     pub fn limit(&self) -> u64 {
         self.limit.load(Relaxed)
     }
 
-    /// The bytes in use; at most the limit, unless that was just lowered.
+    /// Returns the bytes in use. This can exceed the limit just after the limit was lowered.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.used.load(Relaxed)
     }
 
-    /// The bytes that shard `shard` holds; values that are being received or held only by readers do not count.
+    /// Returns the bytes charged to `shard`, excluding values that are still being received or are
+    /// held only by readers.
     #[must_use]
     pub fn held(&self, shard: usize) -> u64 {
         self.held.get(shard).map_or(0, |held| held.load(Relaxed))
     }
 
-    /// Sets the limit, in bytes. When more is used, ticks and writes evict until it holds.
+    /// Sets the memory limit, in bytes. If usage exceeds it, ticks and writes evict until it is
+    /// met.
     ///
     /// # Errors
     ///
-    /// [`ConfigError::LimitTooLow`] or [`ConfigError::LimitTooHigh`] outside of what the shards of
-    /// this engine can work with.
+    /// Returns [`ConfigError::LimitTooLow`] or [`ConfigError::LimitTooHigh`] if `limit` is outside
+    /// the range that this engine's geometry supports.
     pub fn set_limit(&self, limit: u64) -> Result<(), ConfigError> {
         let (min, max) = self.limits;
         if limit < min {
@@ -301,7 +309,7 @@ impl Budget {
         self.release(bytes);
     }
 
-    /// What may be used in all for `purse`, in bytes.
+    /// Returns the total usage, in bytes, up to which allocations of the given class succeed.
     pub(crate) fn ceiling(&self, purse: BudgetClass) -> u64 {
         let limit = self.limit();
         match purse {
@@ -310,34 +318,38 @@ impl Budget {
         }
     }
 
-    /// Whether a shard holds its fair share already, but for `slack` bytes: of what is not out of all shards' reach.
+    /// Returns whether `shard` holds at least its fair share less `slack` bytes.
+    ///
+    /// The fair share is the limit minus the in-flight bytes, divided by the number of shards.
     pub(crate) fn has_fair_share(&self, shard: usize, slack: u64) -> bool {
         let shards = u64::try_from(self.held.len()).unwrap_or(u64::MAX).max(1);
         let shared = self.limit().saturating_sub(self.in_flight());
         self.held(shard).saturating_add(slack) >= shared / shards
     }
 
-    /// Whether `bytes` more could be taken for entries of primary slots just now.
+    /// Returns whether `bytes` more could currently be charged for entries of primary slots.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
         self.used().saturating_add(bytes) <= self.ceiling(BudgetClass::Common)
     }
 
-    /// Bytes of values that are being received or held only by readers: nobody can evict them, and they come back soon.
+    /// Returns the bytes of values that are being received or are held only by readers. These
+    /// cannot be evicted, but are short-lived.
     pub(crate) fn in_flight(&self) -> u64 {
         self.writing.load(Relaxed).saturating_add(self.pinned.load(Relaxed))
     }
 
-    /// Takes `bytes` for a value to be received, which no shard holds yet; [`Budget::begin_writing`] has counted them.
+    /// Charges `bytes` for an incoming large value without attributing them to a shard. The caller
+    /// has already registered them with [`Budget::begin_writing`].
     pub(crate) fn take_pages(&self, bytes: u64, purse: BudgetClass) -> bool {
         self.raise(bytes, self.ceiling(purse))
     }
 
-    /// Whether a directory of `bytes` more leaves half of the limit for what is in them.
+    /// Returns whether another directory of `bytes` would leave half of the limit for entries.
     pub(crate) fn has_room_for_directory(&self, bytes: u64) -> bool {
         self.directories.load(Relaxed).saturating_add(bytes) <= self.limit() / DIRECTORIES_PART
     }
 
-    /// Counts a directory; false when it would take what entries need.
+    /// Accounts for a new directory. Returns false if directories would exceed half of the limit.
     pub(crate) fn add_directory(&self, bytes: u64) -> bool {
         let most = self.limit() / DIRECTORIES_PART;
         let raised = |now: u64| now.checked_add(bytes).filter(|&sum| sum <= most);
@@ -356,19 +368,22 @@ impl Budget {
         self.backups.fetch_sub(1, Relaxed);
     }
 
-    /// Counts `bytes` as being received. False when that would be more than `most` in all, or readers pin too much.
+    /// Registers `bytes` of an incoming value. Returns false if all incoming values together would
+    /// exceed `most`, or if readers pin too much memory.
     pub(crate) fn begin_writing(&self, bytes: u64, most: u64) -> bool {
         let raised = |now: u64| now.checked_add(bytes).filter(|&sum| sum <= most);
         self.pinned.load(Relaxed) <= self.limit() / PINNED_PART
             && self.writing.fetch_update(Relaxed, Relaxed, raised).is_ok()
     }
 
-    /// Counts `bytes` of a value that is there already and only copied: it waits for no others.
+    /// Registers `bytes` of a replicated value that has already arrived and only needs to be
+    /// copied. The limit on incoming values does not apply.
     pub(crate) fn copy_writing(&self, bytes: u64) {
         self.writing.fetch_add(bytes, Relaxed);
     }
 
-    /// The most bytes that all values in flight take together: one of the greatest length, with its bookkeeping, fits.
+    /// Returns the limit on the total charge of incoming values, in bytes. One value of the maximum
+    /// length fits, including its metadata.
     pub(crate) fn writing_max(&self) -> u64 {
         charge_of(usize::try_from(self.limit() / WRITING_PART).unwrap_or(usize::MAX))
     }
@@ -377,7 +392,7 @@ impl Budget {
         self.writing.fetch_sub(bytes, Relaxed);
     }
 
-    /// Counts the bytes of a value that was received as held by `shard`.
+    /// Attributes the bytes of a completely received value to `shard`.
     pub(crate) fn hold_pages(&self, shard: usize, bytes: u64) {
         self.end_writing(bytes);
         if let Some(held) = self.held.get(shard) {
@@ -385,7 +400,8 @@ impl Budget {
         }
     }
 
-    /// Counts the bytes of a value that `shard` has let go as held by readers only.
+    /// Moves the bytes of a removed value from `shard` to the pinned total, where they stay until
+    /// the last reader drops the value.
     pub(crate) fn pin(&self, shard: usize, bytes: u64) {
         self.pinned.fetch_add(bytes, Relaxed);
         if let Some(held) = self.held.get(shard) {

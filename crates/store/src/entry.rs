@@ -1,4 +1,4 @@
-//! What callers say to a shard and hear from it: entries, decisions, changes, errors.
+//! The types in a shard's interface: entries, decisions, changes and errors.
 
 use alloc::sync::Arc;
 use core::fmt;
@@ -10,24 +10,24 @@ use ringhold_types::slot::Slot;
 use crate::item::Item;
 use crate::large::{Large, LargeWriter};
 
-/// The kind of a plain value; 1 to 4 are reserved for collections, 15 for fillers.
+/// The kind of a plain byte string. Kinds 1 to 4 are reserved for collections and 15 for padding.
 pub const KIND_BYTES: u8 = 0;
-/// The greatest kind a caller may store.
+/// Highest value kind that a caller may store.
 pub const KIND_MAX: u8 = 14;
 
-/// The answer of a look-up.
+/// The result of a lookup.
 #[derive(Clone, Copy, Debug)]
 pub enum Lookup<'a> {
-    /// The entry.
+    /// The entry exists and has not expired.
     Hit(EntryRef<'a>),
-    /// The entry is there and past its deadline: invisible, and worth an `update` that decides
-    /// [`Decision::Keep`], which takes it away.
+    /// The entry has expired but has not been reclaimed. Treat it as missing. An `update` with
+    /// [`Decision::Keep`] removes it.
     Expired,
-    /// No such entry.
+    /// The key does not exist.
     Miss,
 }
 
-/// A look at an entry in the store; borrowed from its shard.
+/// A read-only view of an entry, borrowed from its shard.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryRef<'a> {
     pub(crate) item: Item<'a>,
@@ -36,17 +36,17 @@ pub struct EntryRef<'a> {
     pub(crate) fragment: u32,
 }
 
-/// The bytes of a value.
+/// A reference to a stored value.
 #[derive(Clone, Copy, Debug)]
 pub enum ValueRef<'a> {
-    /// In the log.
+    /// A value stored inline in the log.
     Bytes(&'a [u8]),
-    /// In pages; a clone of the `Arc` outlives the shard's lock.
+    /// A value stored in pages. Clone the `Arc` to use it after releasing the shard's lock.
     Large(&'a Arc<Large>),
 }
 
 impl ValueRef<'_> {
-    /// The length in bytes.
+    /// Returns the length of the value, in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         match self {
@@ -55,7 +55,7 @@ impl ValueRef<'_> {
         }
     }
 
-    /// Whether it has no bytes.
+    /// Returns whether the value is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -63,14 +63,14 @@ impl ValueRef<'_> {
 }
 
 impl<'a> EntryRef<'a> {
-    /// The key.
+    /// Returns the entry's key.
     #[inline]
     #[must_use]
     pub fn key(&self) -> &'a [u8] {
         self.held.map_or_else(|| self.item.key(), |held| &held.key)
     }
 
-    /// The value.
+    /// Returns the entry's value.
     #[inline]
     #[must_use]
     pub fn value(&self) -> ValueRef<'a> {
@@ -80,47 +80,48 @@ impl<'a> EntryRef<'a> {
         }
     }
 
-    /// The stamp of the entry's last write.
+    /// Returns the version assigned by the entry's last write.
     #[inline]
     #[must_use]
     pub fn version(&self) -> Version {
         self.item.version()
     }
 
-    /// When it turns stale and when it dies.
+    /// Returns the times at which the entry becomes stale and expires.
     #[inline]
     #[must_use]
     pub fn deadlines(&self) -> Deadlines {
         self.item.deadlines()
     }
 
-    /// The number that memcached clients store beside a value.
+    /// Returns the opaque flags that memcached clients store with a value.
     #[inline]
     #[must_use]
     pub fn client_flags(&self) -> u32 {
         self.item.client_flags()
     }
 
-    /// Its content type.
+    /// Returns the value's content type.
     #[inline]
     #[must_use]
     pub fn content_type(&self) -> ContentType<'_> {
         self.item.content_type()
     }
 
-    /// The kind of the value; [`KIND_BYTES`] for plain bytes.
+    /// Returns the value's kind, which is [`KIND_BYTES`] for a plain byte string.
     #[must_use]
     pub fn kind(&self) -> u8 {
         self.item.kind()
     }
 
-    /// How often it was hit of late, 0 to 3.
+    /// Returns the entry's recent access frequency, from 0 to 3.
     #[must_use]
     pub fn freq(&self) -> u8 {
         self.freq
     }
 
-    /// The bytes that it takes: its item, its large value, its part of the table.
+    /// Returns the entry's memory usage in bytes, including its item, any large value and its table
+    /// overhead.
     #[must_use]
     pub fn charge(&self) -> u64 {
         let large = self.held.map(|held| &*held.value);
@@ -129,60 +130,60 @@ impl<'a> EntryRef<'a> {
         weight.saturating_add(key).saturating_add(crate::evict::ENTRY_OVERHEAD)
     }
 
-    /// Its place in the order of its slot.
+    /// Returns the hash fragment that determines the entry's position in a scan of its slot.
     #[must_use]
     pub fn fragment(&self) -> u32 {
         self.fragment
     }
 }
 
-/// The value of a [`Put`].
+/// The value to store in a [`Put`].
 #[derive(Debug)]
 pub enum Value<'v> {
     /// Bytes that the store copies.
     Bytes(&'v [u8]),
-    /// A complete large value, taken out only when the put succeeds.
+    /// A completely received large value. The writer is taken only if the put succeeds.
     Large(&'v mut Option<LargeWriter>),
 }
 
-/// A new content of an entry.
+/// The new value and metadata of an entry.
 #[derive(Debug)]
 pub struct Put<'v> {
-    /// The value.
+    /// The value to store.
     pub value: Value<'v>,
-    /// Its kind, at most [`KIND_MAX`].
+    /// The value's kind, at most [`KIND_MAX`].
     pub kind: u8,
-    /// When it turns stale and when it dies.
+    /// The times at which the entry becomes stale and expires.
     pub deadlines: Deadlines,
-    /// The client's own number; 0 costs nothing.
+    /// Opaque client flags. Zero takes no space in the item.
     pub client_flags: u32,
-    /// The content type; [`ContentType::NONE`] costs nothing.
+    /// The content type. [`ContentType::NONE`] takes no space in the item.
     pub content_type: ContentType<'v>,
 }
 
-/// What an `update` shall do.
+/// The action that the caller of `update` chooses after seeing the current entry.
 #[derive(Debug)]
 pub enum Decision<'v> {
-    /// Nothing (an expired entry is taken away if the log allows).
+    /// Changes nothing, except that an expired entry is removed if the log allows it.
     Keep,
-    /// Store this.
+    /// Stores a new value.
     Put(Put<'v>),
-    /// Change the deadlines; the version stays. Nothing when there is no entry.
+    /// Changes the deadlines and keeps the version. Has no effect if the entry does not exist.
     Touch(Deadlines),
-    /// Remove the entry, also one that is expired and was kept; nothing when there is none.
+    /// Removes the entry if it exists, even if it has expired and was retained.
     Delete,
 }
 
-/// What an `update` did.
+/// The result of a successful `update`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// Nothing was asked for, or there was no entry.
+    /// Nothing changed, because the decision was to keep the entry or the entry did not exist.
     Kept,
-    /// The content was stored.
+    /// The value was stored.
     Put {
-        /// Its stamp.
+        /// The version assigned to the entry.
         version: Version,
-        /// Whether there was no visible entry before.
+        /// Whether the key was missing or expired before the write.
         created: bool,
     },
     /// The deadlines were changed.
@@ -191,37 +192,40 @@ pub enum Outcome {
     Deleted,
 }
 
-/// Why an `update` did nothing.
+/// The reason why an `update` failed. The requested change was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UpdateError {
-    /// There is no room, and nothing that may be taken away for it.
+    /// Memory is full and eviction cannot free enough.
     Full {
-        /// Whether it may soon be otherwise.
+        /// Whether a retry may succeed soon.
         retry: bool,
     },
-    /// The value is longer than the engine allows.
+    /// The value exceeds the maximum length.
     TooLarge {
         /// The length of the value, in bytes.
         len: usize,
-        /// The greatest length, in bytes.
+        /// The maximum length, in bytes.
         max: usize,
     },
-    /// The key is longer than any may be.
+    /// The key exceeds the maximum length.
     KeyTooLong {
         /// The length of the key, in bytes.
         len: usize,
-        /// The greatest length, in bytes.
+        /// The maximum length, in bytes.
         max: usize,
     },
-    /// There are as many namespaces with entries as the engine can have.
+    /// The maximum number of namespaces already have entries.
     TooManySpaces {
-        /// The greatest number of them.
+        /// The maximum number of namespaces.
         max: usize,
     },
-    /// Another shard has more to give: evict one segment there, then repeat; after some failures evict here, by
-    /// `make_room`, and when nothing can go anywhere fail as `Shard::full` says.
+    /// Another shard should free memory first.
+    ///
+    /// The caller evicts one segment from that shard and retries. After repeated failures it calls
+    /// `make_room` on this shard instead. If no shard can evict, it fails with the error from
+    /// `Shard::full`.
     NeedRoom {
-        /// The shard that should give.
+        /// The index of the shard to evict from.
         shard: usize,
     },
 }
@@ -241,78 +245,79 @@ impl fmt::Display for UpdateError {
 
 impl core::error::Error for UpdateError {}
 
-/// Part of a shard that a slot may have.
+/// This node's replication role for a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// This node orders the slot's changes; its entries are evicted by use.
+    /// This node orders the slot's writes and evicts its entries based on usage.
     #[default]
     Primary,
-    /// Another node does; its entries are kept until they are told to go.
+    /// Another node is the primary. Entries stay until the primary replicates their removal.
     Backup,
 }
 
-/// One change of a slot, as the log sees it.
+/// A single change to a slot, as reported to the [`Log`].
 #[derive(Debug)]
 pub enum Change<'a> {
-    /// The entry has this content now.
+    /// An entry was created or overwritten.
     Put {
-        /// Its key.
+        /// The entry's key.
         key: &'a [u8],
-        /// The bytes of the value.
+        /// The new value.
         value: ChangeValue<'a>,
-        /// Its kind.
+        /// The value's kind.
         kind: u8,
-        /// Its deadlines.
+        /// The entry's deadlines.
         deadlines: Deadlines,
-        /// The client's own number.
+        /// Opaque client flags.
         client_flags: u32,
-        /// Its content type.
+        /// The value's content type.
         content_type: ContentType<'a>,
     },
-    /// The entry has these deadlines now.
+    /// An entry's deadlines changed.
     Touch {
-        /// Its key.
+        /// The entry's key.
         key: &'a [u8],
-        /// Its deadlines.
+        /// The new deadlines.
         deadlines: Deadlines,
     },
-    /// A caller removed the entry.
+    /// A caller deleted an entry.
     Delete {
-        /// Its key.
+        /// The entry's key.
         key: &'a [u8],
     },
-    /// The entry's time was over.
+    /// An expired entry was removed.
     Expire {
-        /// Its key.
+        /// The entry's key.
         key: &'a [u8],
     },
-    /// There was no room for the entry.
+    /// An entry was evicted to free memory.
     Evict {
-        /// Its key.
+        /// The entry's key.
         key: &'a [u8],
     },
-    /// All entries of the slot in this namespace are gone.
+    /// All of the slot's entries in this namespace were removed.
     Clear,
 }
 
-/// The bytes of a [`Change::Put`].
+/// The value of a [`Change::Put`].
 #[derive(Clone, Copy, Debug)]
 pub enum ChangeValue<'a> {
     /// Contiguous bytes.
     Bytes(&'a [u8]),
-    /// Pages; a clone of the `Arc` may be kept until the change is sent.
+    /// A value stored in pages. The log may keep a clone of the `Arc` until it has sent the change.
     Large(&'a Arc<Large>),
 }
 
-/// The caller's record of every change, in order; evictions before the write that caused them.
+/// A caller-supplied sink that receives every change in order. Evictions are reported before the
+/// write that caused them.
 pub trait Log {
-    /// Records a change and stamps it; a Touch's stamp is not stored.
+    /// Records a change and returns its version. The version returned for a touch is not stored.
     fn append(&mut self, ns: NamespaceId, slot: Slot, change: Change<'_>) -> Version;
 
-    /// Whether entries of `slot` may be expired now.
+    /// Returns whether expired entries of `slot` may be removed now.
     fn may_remove(&self, slot: Slot) -> bool;
 
-    /// Whether entries of `slot` may be evicted now, if they may be expired.
+    /// Returns whether entries of `slot` may be evicted now. This further restricts `may_remove`.
     fn may_evict(&self, slot: Slot) -> bool {
         self.may_remove(slot)
     }

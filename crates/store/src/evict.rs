@@ -1,10 +1,15 @@
-//! Evacuation: a segment's entries are copied forward or dropped, then it is free.
+//! Eviction by segment evacuation: each entry of a segment is copied forward or dropped, and the
+//! segment is then freed.
 //!
-//! The choice is S3-FIFO's (Yang and others, SOSP 2023), with two changes: small entries have credits, from their first
-//! write on, and Main is never left empty: below four fifths of the memory it takes over Small's oldest segments as they
-//! are. S3-FIFO lets nothing into Main that was not used again within the memory's time, so that of a loop longer than
-//! that it keeps nothing; a Main that was filled keeps its part of the loop, because nothing displaces it. An
-//! evacuation that finds no room for a copy stops: what was moved is moved, the rest stays.
+//! The policy is S3-FIFO (Yang et al., SOSP 2023) with two changes:
+//!
+//! - Small entries receive credits, starting with their first write.
+//! - Main is kept populated. While it holds less than 80% of the memory, it adopts the oldest
+//!   segments of Small unchanged. Plain S3-FIFO admits an entry to Main only if it is reused while
+//!   still cached, so it retains nothing of a loop that is larger than memory. A populated Main
+//!   retains its part of the loop, because nothing displaces it.
+//!
+//! An evacuation that runs out of memory for copies stops. The remaining items stay in place.
 
 use core::mem;
 
@@ -20,64 +25,69 @@ use crate::namespace::{Common, RESERVE, SEG_CHARGE, SEGS_MAX, Space};
 use crate::segment::{Queue, Seg, State};
 use crate::table::{Location, TableEntry};
 
-/// Bytes of word and ghost that count as an entry's own.
+/// Bytes added to an entry's size to account for its table entry and ghost.
 pub(crate) const ENTRY_OVERHEAD: u64 = 12;
 
-/// Items of a segment under evacuation whose words are fetched together.
+/// Number of items whose table entries are prefetched together during an evacuation.
 const EVACUATION_BATCH: usize = 16;
-/// A space is compacted when more than this part of its segments' bytes is dead.
+/// A namespace is compacted when its dead bytes exceed its segment bytes divided by this.
 pub(crate) const DEAD_PART: u64 = 8;
-/// From this share on, of 256 parts, an expired part is worth moving the rest of a segment when room is needed.
+/// Minimum expired share of a segment, in 256ths, at which copying its remaining entries is
+/// worthwhile when memory is needed.
 const EXPIRED_SHARE_MIN: u64 = 256 / 4;
-/// How many segments one search for the worst looks at: all of a small shard's, a sample of a large one's.
+/// Number of segments examined per search for a segment to compact. This covers all of a small
+/// shard and samples a large one.
 const SEGS_LOOKED_AT: usize = 256;
 
-/// Main takes segments over from Small while it has less than this part of both, in tenths: it gives segments up from nine
-/// tenths on, and between the two only what is worth it comes in.
+/// Main adopts segments from Small while it holds less than this many tenths of both queues.
+/// Eviction from Main starts at nine tenths. In between, Main admits only entries that the policy
+/// selects.
 const MAIN_TENTHS_MIN: u64 = 8;
-/// The most segments that Main takes over before one evacuation: as many as a call evacuates.
+/// Maximum number of segments that Main adopts before one evacuation. Equal to the number of
+/// evacuations per call.
 const ADOPTED_MAX: usize = 4;
-/// A new entry has the credit of a known one that is so many times as long: nobody asked for it again yet.
+/// A new entry receives the credit of a reused entry this many times its size, because it has had
+/// no hits yet.
 const NEW_PART: u64 = 4;
 
-/// How an evacuation judges.
+/// Determines which entries survive an evacuation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// By use.
+    /// Applies the eviction policy, based on frequency and credit.
     Judge,
-    /// Everything that may go goes.
+    /// Drops every entry that may be evicted.
     Force,
-    /// Everything alive stays.
+    /// Keeps every unexpired entry.
     Keep,
 }
 
-/// What becomes of an entry.
+/// The action taken for one entry during an evacuation.
 enum Verdict {
     Expire,
     Evict,
     Copy { queue: Queue, freq: u8, credit: u8 },
 }
 
-/// `min(7, floor(avg / size - 0.2))`, with `avg` in sixteenths.
+/// Computes `min(7, floor(avg / size - 0.2))`, where `avg` is in sixteenths of a byte.
 pub(crate) fn credit(avg: u64, size: u64) -> u8 {
     let tenths = (avg * 10 / (size.max(1) * 16)).saturating_sub(2);
     u8::try_from((tenths / 10).min(7)).unwrap_or(7)
 }
 
-/// The credit of an entry that is not known from before.
+/// Returns the credit of an entry that has no history of reuse.
 pub(crate) fn credit_new(avg: u64, size: u64) -> u8 {
     credit(avg, size.saturating_mul(NEW_PART))
 }
 
 impl Space {
-    /// The size of an entry as eviction counts it.
+    /// Returns an entry's size for the eviction policy, including any large value and overhead.
     fn size(&self, item: Item<'_>) -> u64 {
         let held = if item.is_large() { self.handles.get(item.handle()) } else { None };
         let len = item::weight(item.len(), held.map(|held| &*held.value));
         len.saturating_add(ENTRY_OVERHEAD)
     }
 
-    /// Notes an insert in the mean.
+    /// Updates the running mean entry size with a newly inserted entry.
     pub(crate) fn note_size(&mut self, len: u64) {
         let size = len.saturating_add(ENTRY_OVERHEAD);
         let sixteenths = size.saturating_mul(16);
@@ -85,7 +95,8 @@ impl Space {
             if self.avg == 0 { sixteenths } else { self.avg - self.avg / 512 + sixteenths / 512 };
     }
 
-    /// Frees one segment if it can; `Mode::Judge` or `Mode::Force` for the live.
+    /// Tries to free one segment and returns whether it succeeded. `mode` applies to live entries
+    /// and is `Mode::Judge` or `Mode::Force`.
     pub(crate) fn evict_segment(
         &mut self,
         common: &mut Common,
@@ -93,7 +104,8 @@ impl Space {
         now: UnixTime,
         mode: Mode,
     ) -> bool {
-        // What is only compacted needs the reserve for its copies, and a call that may still copy.
+        // Compaction needs the spare buffers for its copies, and the call must not have reached its
+        // copy limit.
         let may_compact =
             mode == Mode::Judge || (common.pool.len() >= RESERVE && common.may_judge());
         if may_compact
@@ -108,7 +120,8 @@ impl Space {
         self.fill_main(common);
         let [small, main] = self.primary_bytes(common);
         let small_share = ((small + main) / 10).max(common.seg_bytes());
-        // What goes unjudged is better new than proven, while Small has half of its share.
+        // Forced eviction drops new entries rather than reused ones, as long as Small holds half of
+        // its target share.
         let spares_main = mode == Mode::Force && small > (small + main) / 20;
         let is_main_full = main > (small + main) / 10 * 9 && !spares_main;
         let order = if self.promoted > small_share {
@@ -124,7 +137,8 @@ impl Space {
             }
             let oldest = self.oldest(queue);
             if queue == Queue::Backup {
-                // Also what turns out to be no promoted entry is passed, so that the count ends.
+                // Subtract the whole segment, even if it holds no promoted entries, so that the
+                // counter eventually reaches zero.
                 let passed = oldest.map_or(u64::MAX, |id| u64::from(self.segs[id as usize].len));
                 self.promoted = self.promoted.saturating_sub(passed);
             }
@@ -135,14 +149,15 @@ impl Space {
         false
     }
 
-    /// The bytes of Small and of Main, in whole segments.
+    /// Returns the sizes of Small and Main in bytes, counting whole segments and large values.
     pub(crate) fn primary_bytes(&self, common: &Common) -> [u64; 2] {
         [Queue::Small, Queue::Main].map(|queue| {
             self.seg_count[queue.idx()] * common.seg_bytes() + self.large_bytes[queue.idx()]
         })
     }
 
-    /// Gives Small's oldest segments to Main while that is far below its share; no item is copied.
+    /// Moves the oldest segments of Small to Main while Main is below its minimum share. No item is
+    /// copied.
     fn fill_main(&mut self, common: &Common) {
         for _ in 0..ADOPTED_MAX {
             let [small, main] = self.primary_bytes(common);
@@ -154,7 +169,7 @@ impl Space {
         }
     }
 
-    /// Makes a sealed segment, just taken out of Small, Main's newest.
+    /// Appends to Main a sealed segment that was just removed from Small.
     fn adopt(&mut self, id: u32) {
         let len = self.segs[id as usize].len as usize;
         let mut offset = 0;
@@ -174,8 +189,11 @@ impl Space {
         self.queues[Queue::Main.idx()].push_back(id);
     }
 
-    /// The segment worth compacting before anything alive is evicted, among the next [`SEGS_LOOKED_AT`]: the one most of
-    /// which is expired, else the one with least alive if much is dead.
+    /// Finds a segment to compact before any live entry is evicted.
+    ///
+    /// Examines the next [`SEGS_LOOKED_AT`] segments and prefers the one with the largest expired
+    /// share. Failing that, if the namespace has much dead space, picks the one with the fewest
+    /// live bytes.
     pub(crate) fn worst_segment(
         &mut self,
         common: &Common,
@@ -209,7 +227,7 @@ impl Space {
         expired.or(least).and_then(|idx| u32::try_from(idx).ok())
     }
 
-    /// The oldest segment of a queue, sealed.
+    /// Returns the oldest segment of `queue`, sealing it first if it is still open.
     fn oldest(&mut self, queue: Queue) -> Option<u32> {
         let front = self.queues[queue.idx()].front().copied();
         let born = |id: u32| self.segs[id as usize].born;
@@ -227,7 +245,7 @@ impl Space {
         }
     }
 
-    /// Empties a sealed segment. False when it stopped for want of room.
+    /// Empties and frees a sealed segment. Returns false if it ran out of memory for copies.
     pub(crate) fn evacuate(
         &mut self,
         common: &mut Common,
@@ -268,7 +286,7 @@ impl Space {
         true
     }
 
-    /// Where the entry of the item at `location` belongs; `None` when the item is surely dead.
+    /// Returns the key hash of the item at `location`, or `None` if the item is known to be dead.
     pub(crate) fn key_of(&self, common: &Common, location: Location) -> Option<KeyHash> {
         let item = self.item(location);
         if !item.is_large() {
@@ -278,7 +296,7 @@ impl Space {
         (held.location == location).then(|| common.seed.key(&held.key))
     }
 
-    /// Moves or removes one item; false when there is no room for its copy.
+    /// Copies or removes one item. Returns false if there is no memory for the copy.
     fn evacuate_item(
         &mut self,
         common: &mut Common,
@@ -369,7 +387,8 @@ impl Space {
         }
     }
 
-    /// Copies the item of `word` to the open segment of `queue` and repoints the word.
+    /// Copies the item that `word` points to into the open segment of `queue` and updates the table
+    /// entry.
     #[expect(clippy::too_many_arguments, reason = "an inner step: its caller holds all of them")]
     fn copy_item(
         &mut self,
@@ -399,7 +418,7 @@ impl Space {
             self.move_large(handle, source, queue);
             self.handles.relocate(handle, location);
         }
-        // Room for a copy is made without touching a table, so the word is where it was.
+        // Allocating space for the copy does not modify any table, so `idx` is still valid.
         self.tables[table_idx].set(idx, TableEntry::new(at.fragment(), freq, location));
         self.segs[source.seg()].live -= u32::try_from(len).expect("items are short");
         common.work.items_moved += 1;
@@ -407,7 +426,7 @@ impl Space {
         true
     }
 
-    /// Removes an entry, tells the log, and counts its item as dead.
+    /// Removes an entry, reports the change to the log and marks its item as dead.
     pub(crate) fn remove_entry(
         &mut self,
         common: &mut Common,
@@ -440,8 +459,9 @@ impl Space {
         }
     }
 
-    /// Makes sure that `len` bytes fit the open segment of a queue and class, leaving `keep`
-    /// buffers in the pool.
+    /// Ensures that the open segment of the given queue and TTL class has `len` free bytes, opening
+    /// a new one if necessary. Leaves `keep` buffers in the pool. Returns false if memory is
+    /// exhausted.
     pub(crate) fn open_room(
         &mut self,
         common: &mut Common,
@@ -454,7 +474,8 @@ impl Space {
             return true;
         }
         let purse = if queue == Queue::Backup { BudgetClass::Backup } else { BudgetClass::Common };
-        // Like buffers, numbers are kept back for evacuations: the one that is emptied comes back last.
+        // Segment ids are reserved for evacuations just like buffers, because an evacuated segment
+        // releases its id only at the end.
         let is_new = self.holes.len() <= if keep > 0 { RESERVE } else { 0 };
         if keep > 0 && !self.is_within_quota(common, common.seg_bytes()) && queue != Queue::Backup {
             return false;
@@ -474,7 +495,7 @@ impl Space {
         true
     }
 
-    /// Counts the next `len` bytes of an open segment as an item, already written or about to be.
+    /// Allocates the next `len` bytes of an open segment to an item and returns its location.
     #[inline]
     pub(crate) fn bump(&mut self, queue: Queue, class: u8, len: usize) -> Location {
         let id = self.open[queue.idx()][usize::from(class)];

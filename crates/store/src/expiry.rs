@@ -1,4 +1,4 @@
-//! Reclaiming: expired segments, dead space, cleared tables, and the end of a space.
+//! Background reclamation of expired segments, dead space, cleared tables and dropped namespaces.
 
 use ringhold_types::prefetch::prefetch;
 use ringhold_types::time::UnixTime;
@@ -10,22 +10,25 @@ use crate::namespace::{Common, Space, Work};
 use crate::segment::{Queue, State};
 use crate::table::{Location, TableEntry};
 
-/// A segment of which all expires within so many milliseconds is left until then: nothing of it has to be moved.
+/// If all entries of a segment expire within this many milliseconds, the sweep waits for them so
+/// that it has nothing to copy.
 const SWEEP_WAIT_MS: u64 = 1000;
-/// How exactly the time at which a third of a segment is expired is found, in milliseconds: to within a tick.
+/// Precision of the computed time at which a third of a segment has expired, in milliseconds. Equal
+/// to the tick interval.
 const DUE_STEP_MS: u64 = 100;
-/// Into how many steps the time in question is cut at a time: five times for a month.
+/// Number of buckets per pass of the search for that time. A range of one month takes five passes.
 const DUE_STEPS: usize = 64;
-/// Bytes of segments whose deadlines a tick counts before the shard's clients are served again; one segment more.
+/// Bytes of segments whose deadlines one tick may scan before it yields to clients. A tick can
+/// exceed this by one segment.
 const COUNTED_MAX: usize = 256 * 1024;
 
-/// How many segments' bookkeeping a tick looks at before the shard's clients are served again.
+/// Number of segments whose metadata one tick examines before it yields to clients.
 const SEGS_SWEPT: usize = 256;
 
-/// So many items of a cleared table are on their way from memory at a time.
+/// Prefetch distance, in items, when walking a cleared table.
 const FETCHED_AHEAD: usize = 16;
 
-/// What one tick may still do, over all spaces of its shard.
+/// The work limit of one tick, shared by all namespaces of the shard.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TickWork {
     before: Work,
@@ -34,18 +37,18 @@ pub(crate) struct TickWork {
 }
 
 impl TickWork {
-    /// A tick of about so many entries and at most so many segments.
+    /// Creates a limit of about `items_max` entries and at most `evacuations_max` segments.
     pub(crate) fn new(common: &Common, items_max: u64, evacuations_max: u64) -> Self {
         Self { before: common.work, items_max, evacuations_max }
     }
 
-    /// Entries removed or moved so far.
+    /// Returns the number of entries that this tick has expired or moved.
     pub(crate) fn items(self, common: &Common) -> u64 {
         let (now, before) = (common.work, self.before);
         now.expired - before.expired + now.items_moved - before.items_moved
     }
 
-    /// Whether the rest is for the next tick.
+    /// Returns whether this tick has reached its work limit.
     pub(crate) fn is_done(self, common: &Common) -> bool {
         self.items(common) >= self.items_max
             || common.work.evacuations - self.before.evacuations >= self.evacuations_max
@@ -53,8 +56,10 @@ impl TickWork {
 }
 
 impl Space {
-    /// Reclaims expired segments, going on where it stopped; `work` bounds what it may do, and `counted` are the bytes of
-    /// segments whose deadlines the tick has counted. True when it stopped before the end of a pass.
+    /// Reclaims expired segments, resuming where the previous sweep stopped.
+    ///
+    /// `work` bounds the sweep, and `counted` accumulates the bytes of segments whose deadlines
+    /// this tick has scanned. Returns true if the pass over the segments is unfinished.
     pub(crate) fn sweep(
         &mut self,
         common: &mut Common,
@@ -72,7 +77,7 @@ impl Space {
                 return false;
             }
             let idx = (self.tick_at + 1) % self.segs.len();
-            // What the rest of the tick has no time for is where the next one begins.
+            // The next tick resumes at this segment.
             if work.is_done(common) || *counted >= COUNTED_MAX {
                 return true;
             }
@@ -100,15 +105,18 @@ impl Space {
         self.sweep_left > 0
     }
 
-    /// Whether more than a third of segment `idx` can be past its deadline, by its bounds.
+    /// Returns whether more than a third of segment `idx` may have expired, judging by its metadata
+    /// alone.
     fn may_be_worth_sweeping(&self, idx: usize, now: UnixTime) -> bool {
         let seg = &self.segs[idx];
-        // Soon all of it is, and nothing need be moved; unless some entries stay for good.
+        // If every entry expires soon, waiting avoids all copying, except for entries without a
+        // deadline.
         let is_soon = seg.max_deadline > now.0 && seg.max_deadline - now.0 <= SWEEP_WAIT_MS;
         seg.queue != Queue::Backup && (seg.is_expired(now) || seg.due <= now.0 && !is_soon)
     }
 
-    /// Whether more than a third of segment `idx` is past its deadline, by its items; `counted` are their bytes.
+    /// Scans the items of segment `idx` and returns whether more than a third has expired. Adds the
+    /// scanned bytes to `counted`.
     fn is_worth_sweeping(&mut self, idx: usize, now: UnixTime, counted: &mut usize) -> bool {
         let seg = &self.segs[idx];
         if seg.is_expired(now) {
@@ -120,8 +128,11 @@ impl Space {
         due <= now.0
     }
 
-    /// When more than a third of segment `idx` will be past its deadline, by bytes of the log or with the large values' own;
-    /// up to [`DUE_STEP_MS`] too early. `u64::MAX`: never.
+    /// Returns the time at which more than a third of segment `idx` will have expired, or
+    /// `u64::MAX` if that never happens.
+    ///
+    /// The share is measured both in log bytes and including large values, and the earlier time
+    /// applies. The result can be up to [`DUE_STEP_MS`] early.
     fn due(&self, idx: usize, now: UnixTime) -> u64 {
         let due = self.due_by(idx, now, |_, item| item::weight(item.len(), None));
         if self.large_bytes.iter().all(|&bytes| bytes == 0) {
@@ -129,14 +140,16 @@ impl Space {
         }
         due.min(self.due_by(idx, now, |location, item| {
             let held = if item.is_large() { self.handles.get(item.handle()) } else { None };
-            // The handle of a dead item may be another's by now.
+            // A dead item's handle may have been reused by another item.
             let held = held.filter(|held| held.location == location);
             item::weight(item.len(), held.map(|held| &*held.value))
         }))
     }
 
-    /// The same by one measure: the deadlines are counted in steps, then those of the step in which the third is passed in
-    /// smaller ones, so that nothing is sorted or allocated.
+    /// Computes that time for one measure of item size, given by `weigh`.
+    ///
+    /// Builds a histogram of the deadlines and repeatedly subdivides the bucket in which the total
+    /// crosses a third. This needs no sorting or allocation.
     fn due_by(&self, idx: usize, now: UnixTime, weigh: impl Fn(Location, Item<'_>) -> u64) -> u64 {
         let row = |(location, item): (Location, Item<'_>)| {
             (item.hard().map(|hard| hard.0), weigh(location, item))
@@ -147,7 +160,7 @@ impl Space {
             let dead = rows().filter(|(hard, _)| hard.is_some_and(|hard| hard <= end));
             dead.map(|(_, bytes)| bytes).sum::<u64>()
         };
-        // Invariant: no more than a third is dead at `low`, and more than that at `high`.
+        // Invariant: at most a third has expired at `low`, and more than a third at `high`.
         let (mut low, mut high) = (now.0, self.segs[idx].max_deadline);
         let mut below = until(low);
         if below > third {
@@ -176,7 +189,7 @@ impl Space {
         low + 1
     }
 
-    /// The items of segment `idx` and where they are, dead ones included.
+    /// Iterates over the items of segment `idx` and their locations, including dead items.
     fn items(&self, idx: usize) -> impl Iterator<Item = (Location, Item<'_>)> {
         let id = u32::try_from(idx).expect("segment numbers fit 20 bits");
         let bytes = &self.bufs[idx][..self.segs[idx].len as usize];
@@ -189,8 +202,10 @@ impl Space {
         })
     }
 
-    /// Compacts a space much of which is dead, also while there is room: what nobody needs is given back. What is left waits
-    /// for the next tick, however soon: a load that writes over everything must not have as much copied without a pause.
+    /// Compacts a namespace that has much dead space, even if memory is not scarce.
+    ///
+    /// Leftover work waits for the next tick and does not request an early one. Otherwise a
+    /// workload that overwrites every entry would cause continuous copying.
     pub(crate) fn compact(
         &mut self,
         common: &mut Common,
@@ -213,7 +228,7 @@ impl Space {
         }
     }
 
-    /// Whether the log lets the first entry that is left in segment `idx` go.
+    /// Returns whether the log allows removing the first live entry of segment `idx`.
     pub(crate) fn may_sweep(&self, common: &Common, log: &dyn Log, idx: usize) -> bool {
         let (len, mut offset) = (self.segs[idx].len as usize, 0);
         let id = u32::try_from(idx).expect("segment numbers fit 20 bits");
@@ -230,7 +245,7 @@ impl Space {
         true
     }
 
-    /// Counts items of cleared tables as dead, until `max_items` were; returns how many.
+    /// Marks about `max_items` items of cleared tables as dead. Returns the number processed.
     pub(crate) fn walk_detached(&mut self, common: &mut Common, max_items: u64) -> u64 {
         let mut handled = 0;
         while handled < max_items
@@ -265,13 +280,13 @@ impl Space {
         handled
     }
 
-    /// Has the processor fetch the header of the item that `word` pointed to, if its segment is still there.
+    /// Prefetches the header of the item that `word` pointed to, if its segment still exists.
     fn fetch_head(&self, word: TableEntry) {
         let location = word.location();
         self.bufs[location.seg()].get(location.offset()).into_iter().for_each(prefetch);
     }
 
-    /// Gives everything back to the budget.
+    /// Releases all of the namespace's memory to the budget.
     pub(crate) fn retire(self, common: &Common) {
         let values: u64 = self.handles.iter().map(|held| held.value.charge()).sum();
         for held in self.handles.iter() {

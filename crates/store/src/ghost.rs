@@ -1,25 +1,25 @@
-//! Ghosts: fingerprints of the keys that Small gave up lately.
+//! The ghost table: fingerprints of keys that were recently evicted from the Small queue.
 //!
-//! Rows of eight 16-bit fingerprints, newest first, addressed by linear hashing (Litwin, VLDB 1980):
-//! the table grows and shrinks by one row at a time and is never rebuilt.
+//! Each row holds eight 16-bit fingerprints, newest first. Rows are addressed by linear hashing
+//! (Litwin, VLDB 1980), so the table grows and shrinks one row at a time and is never rebuilt.
 
 use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
-/// Fingerprints in a row.
+/// Number of fingerprints per row.
 const ROW: usize = 8;
-/// Entries for each ghost: with one for each, what a scan brings back late displaces more than it is worth
-/// (docs/decisions/0021-main-is-filled.md).
+/// Number of cached entries per ghost. With one ghost per entry, scanned keys that return late
+/// displace more valuable entries (docs/design/engine.md).
 const ENTRIES_PER_GHOST: usize = 2;
-/// Rows in a block, which is what is allocated and charged.
+/// Number of rows per block, the unit of allocation and accounting.
 const BLOCK_ROWS: usize = 256;
 
 type Row = [u16; ROW];
 
 const _: () = assert!(size_of::<Row>() == 2 * ROW, "a ghost is two bytes");
 
-/// The ghosts of a space.
+/// The ghost table of one namespace in one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Ghosts {
     blocks: Vec<Box<[Row]>>,
@@ -27,15 +27,15 @@ pub(crate) struct Ghosts {
 }
 
 impl Ghosts {
-    /// The bytes charged for a block.
+    /// Bytes charged per block.
     pub(crate) const BLOCK_CHARGE: u64 = (BLOCK_ROWS * ROW * 2 + 32) as u64;
 
-    /// Whether `entries` entries deserve one more row.
+    /// Returns whether a namespace with `entries` entries should have another row.
     pub(crate) fn wants_row(&self, entries: u64) -> bool {
         entries > u64::try_from(self.rows * ROW * ENTRIES_PER_GHOST).unwrap_or(u64::MAX)
     }
 
-    /// Whether one more row needs a new block.
+    /// Returns whether adding a row requires a new block.
     pub(crate) fn needs_block(&self) -> bool {
         self.rows == self.blocks.len() * BLOCK_ROWS
     }
@@ -44,7 +44,7 @@ impl Ghosts {
         self.blocks.len()
     }
 
-    /// Adds a row: a copy of the row whose keys it shares from now on.
+    /// Adds a row by copying the row whose hash range it splits.
     pub(crate) fn add_row(&mut self) {
         if self.needs_block() {
             self.blocks.push(vec![[0; ROW]; BLOCK_ROWS].into_boxed_slice());
@@ -58,7 +58,8 @@ impl Ghosts {
         }
     }
 
-    /// Drops the last row if there are far more than `entries` deserve; true when a block went too.
+    /// Drops the last row if there are far more rows than `entries` entries need. Returns true if
+    /// that freed a block.
     pub(crate) fn shrink(&mut self, entries: u64) -> bool {
         let deserved =
             usize::try_from(entries).unwrap_or(usize::MAX) / (ROW / 2 * ENTRIES_PER_GHOST);
@@ -72,7 +73,7 @@ impl Ghosts {
         false
     }
 
-    /// Remembers the key of this hash.
+    /// Records the fingerprint of `hash`, displacing the oldest one in its row.
     pub(crate) fn insert(&mut self, hash: u64) {
         if let Some(at) = self.row_of(hash) {
             let row = self.row(at);
@@ -81,13 +82,13 @@ impl Ghosts {
         }
     }
 
-    /// Whether the key of this hash is remembered.
+    /// Returns whether the fingerprint of `hash` is present.
     pub(crate) fn has(&mut self, hash: u64) -> bool {
         let Some(at) = self.row_of(hash) else { return false };
         self.row(at).contains(&fingerprint(hash))
     }
 
-    /// Forgets the key of this hash; true if it was remembered.
+    /// Removes the fingerprint of `hash` and returns whether it was present.
     pub(crate) fn take(&mut self, hash: u64) -> bool {
         let Some(at) = self.row_of(hash) else { return false };
         let row = self.row(at);
@@ -111,7 +112,7 @@ impl Ghosts {
     }
 }
 
-/// Bits 32 to 47 of the hash, never 0.
+/// Returns bits 32 to 47 of the hash. Zero is mapped to 1, because it marks an empty position.
 fn fingerprint(hash: u64) -> u16 {
     ((hash >> 32 & 0xFFFF) as u16).max(1)
 }

@@ -1,7 +1,7 @@
-//! Handles: what stands in the log for a key and value that are outside of it.
+//! Handles, through which an item in the log refers to a key and value stored outside the log.
 //!
-//! Invariant: a handle in use names the address of its item, so that an item without a word can tell
-//! whether the handle is still its own; giving a handle back twice does nothing.
+//! Invariant: an allocated handle records the location of its item. A dead item can therefore check
+//! whether it still owns the handle, and freeing a handle twice has no effect.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -10,10 +10,10 @@ use alloc::vec::Vec;
 use crate::large::Large;
 use crate::table::Location;
 
-/// Handles are allocated in blocks of this many.
+/// Number of handles per allocated block.
 const BLOCK: usize = 64;
 
-/// The key and value of a large item.
+/// The key and value of a large item, and the item's location in the log.
 #[derive(Debug)]
 pub(crate) struct Held {
     pub(crate) key: Box<[u8]>,
@@ -24,13 +24,13 @@ pub(crate) struct Held {
 const _: () = assert!(size_of::<Option<Held>>() == 32, "a place of a handle, free or not");
 
 impl Held {
-    /// The bytes charged for a key of this length.
+    /// Returns the bytes charged for a key of `len` bytes.
     pub(crate) fn key_charge(len: usize) -> u64 {
         u64::try_from(len).unwrap_or(u64::MAX).saturating_add(16)
     }
 }
 
-/// The handles of a space.
+/// The handle table of one namespace in one shard.
 #[derive(Debug, Default)]
 pub(crate) struct Handles {
     blocks: Vec<Box<[Option<Held>]>>,
@@ -38,20 +38,20 @@ pub(crate) struct Handles {
 }
 
 impl Handles {
-    /// The bytes charged for one block more: its places, and their share of the free list.
+    /// Bytes charged per block, including its share of the free list.
     pub(crate) const BLOCK_CHARGE: u64 = (BLOCK * (size_of::<Option<Held>>() + 8) + 32) as u64;
 
-    /// Whether [`Handles::add`] has a place.
+    /// Returns whether a handle is free for [`Handles::add`].
     pub(crate) fn has_room(&self) -> bool {
         !self.free.is_empty()
     }
 
-    /// The number of blocks, for the accounting.
+    /// Returns the number of allocated blocks, for memory accounting.
     pub(crate) fn block_count(&self) -> usize {
         self.blocks.len()
     }
 
-    /// Adds a block of places.
+    /// Adds a block of free handles.
     pub(crate) fn grow(&mut self) {
         let first = self.blocks.len() * BLOCK;
         self.blocks.push((0..BLOCK).map(|_| None).collect());
@@ -59,7 +59,7 @@ impl Handles {
         self.free.extend(ids.rev().map(|id| u32::try_from(id).expect("handles fit 32 bits")));
     }
 
-    /// Stores `held`.
+    /// Stores a large entry and returns its handle. A free handle must be available.
     pub(crate) fn add(&mut self, held: Held) -> u32 {
         let handle = self.free.pop().expect("room was made for the handle");
         *self.place(handle).expect("a free handle has a place") = Some(held);
@@ -71,14 +71,14 @@ impl Handles {
         self.blocks.get(at / BLOCK)?.get(at % BLOCK)?.as_ref()
     }
 
-    /// Changes the address of the item.
+    /// Records the new location of the item that owns `handle`.
     pub(crate) fn relocate(&mut self, handle: u32, location: Location) {
         if let Some(Some(held)) = self.place(handle) {
             held.location = location;
         }
     }
 
-    /// Gives `handle` back, if it is that of the item at `location`.
+    /// Frees `handle` and returns its contents, if the item at `location` still owns it.
     pub(crate) fn take(&mut self, handle: u32, location: Location) -> Option<Held> {
         let place = self.place(handle)?;
         let held = place.take_if(|held| held.location == location)?;
@@ -86,7 +86,7 @@ impl Handles {
         Some(held)
     }
 
-    /// All that is held.
+    /// Iterates over all stored large entries.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Held> {
         self.blocks.iter().flat_map(|block| block.iter().flatten())
     }

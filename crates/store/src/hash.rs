@@ -1,17 +1,17 @@
-//! From a key to its slot and its hash, once per operation.
+//! Computes a key's slot and hash, once per operation.
 //!
-//! The hash is rapidhash V3 under a secret seed: the same on every platform, stable across releases
-//! of the crate. Its top 26 bits are the *fragment*, by which a slot's table is ordered and a scan
-//! proceeds; the ghosts use the low bits.
+//! The hash is rapidhash V3 with a secret seed. It is identical on every platform and stable across
+//! releases of that crate. Its top 26 bits are the *fragment*, which orders a slot's table and its
+//! scans. The ghost table uses the low bits.
 
 use rapidhash::v3::{RapidSecrets, rapidhash_v3_inline};
 use ringhold_types::slot::Slot;
 
-/// The width of a fragment, in bits; part of the peer protocol's version.
+/// Width of a fragment, in bits. Changing it changes the peer protocol version.
 pub const FRAGMENT_BITS: u32 = 26;
 
-/// The secret of a cluster, which all its nodes share: without it nobody can aim keys at one place
-/// of a table.
+/// The secret hash seed that all nodes of a cluster share. It prevents clients from crafting keys
+/// that collide in a table.
 #[derive(Clone, Copy)]
 pub struct HashSeed {
     secrets: RapidSecrets,
@@ -24,20 +24,20 @@ impl core::fmt::Debug for HashSeed {
 }
 
 impl HashSeed {
-    /// The seed that is a function of `seed`.
+    /// Derives the hash secrets deterministically from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { secrets: RapidSecrets::seed(seed) }
     }
 
-    /// Where `key` belongs.
+    /// Returns the slot and hash of `key`.
     #[inline(always)]
     #[must_use]
     pub fn key(&self, key: &[u8]) -> KeyHash {
         KeyHash { slot: Slot::of_key(key), hash: self.hash(key) }
     }
 
-    /// The hash of `key` alone.
+    /// Returns the hash of `key` without computing its slot.
     #[inline]
     #[must_use]
     pub fn hash(&self, key: &[u8]) -> u64 {
@@ -50,15 +50,15 @@ impl HashSeed {
 pub struct KeyHash {
     /// The slot of the key.
     pub slot: Slot,
-    /// The key's hash under the seed of the cluster.
+    /// The key's hash under the cluster's seed.
     pub hash: u64,
 }
 
 impl KeyHash {
-    /// That of no key.
+    /// A placeholder that stands for no key.
     pub const NONE: Self = Self { slot: Slot::MIN, hash: 0 };
 
-    /// The top [`FRAGMENT_BITS`] of the hash.
+    /// Returns the top [`FRAGMENT_BITS`] bits of the hash.
     #[inline]
     #[must_use]
     pub fn fragment(self) -> u32 {

@@ -1,4 +1,5 @@
-//! Placing an entry: room in the table, room in the log, then the bytes and the word.
+//! Entry insertion: reserves space in the table and the log, then writes the item and its table
+//! entry.
 
 use ringhold_types::entry::Version;
 use ringhold_types::time::UnixTime;
@@ -11,12 +12,14 @@ use crate::segment::Queue;
 use crate::table::{Table, TableEntry};
 
 impl Space {
-    /// Makes sure that one more word of `at` fits its table; false when memory is missing.
+    /// Grows the slot's table until it can take one more entry for this key. Returns false if
+    /// memory is exhausted.
     pub(crate) fn table_room(&mut self, common: &mut Common, at: KeyHash) -> bool {
         let table_idx = common.table_idx(at.slot);
         let fragment = at.fragment();
         let purse = common.purse(at.slot);
-        // Once but for hashes that no key can be expected to have: both halves of a split have room.
+        // Both halves of a split have free positions, so this repeats only for extremely unlikely
+        // hashes.
         while !self.tables[table_idx].has_room(fragment) {
             let plan = self.tables[table_idx].plan_growth(fragment);
             if !common.take(plan.charge(), purse) {
@@ -27,7 +30,8 @@ impl Space {
         true
     }
 
-    /// Makes the part of `at` as large as it is in a table of so many `entries`, as far as memory is free.
+    /// Grows the table part that covers this key to the size it needs in a table of `entries`
+    /// entries, as far as free memory allows.
     pub(crate) fn reserve_table(&mut self, common: &mut Common, at: KeyHash, entries: u64) {
         let table_idx = common.table_idx(at.slot);
         while let Some(plan) = self.tables[table_idx].plan_reserve(at.fragment(), entries)
@@ -37,7 +41,8 @@ impl Space {
         }
     }
 
-    /// Makes the table smaller if it is far too large, the call's work and memory allow; an empty one takes no memory.
+    /// Shrinks an oversized table if the call's work limit and free memory allow it. An empty table
+    /// is always freed.
     pub(crate) fn shrink_table(&mut self, common: &mut Common, table_idx: usize, fragment: u32) {
         let table = &mut self.tables[table_idx];
         if table.len() == 0 {
@@ -47,7 +52,8 @@ impl Space {
             common.give(freed);
             return;
         }
-        // Asked first without a plan: a refusal would be repeated with every entry that goes.
+        // Check the limits before building a plan. A rejected plan would otherwise be rebuilt on
+        // every removal.
         if let Some(len) = table.shrunk_len(fragment)
             && common.may_move(len)
             && common.may_take(8 * u64::try_from(len).unwrap_or(u64::MAX))
@@ -66,7 +72,8 @@ impl Space {
         common.give(freed);
     }
 
-    /// Makes sure that an item of `len` bytes fits; false when memory is missing.
+    /// Ensures that the open segment can take an item of `len` bytes. Returns false if memory is
+    /// exhausted.
     pub(crate) fn item_room(
         &mut self,
         common: &mut Common,
@@ -77,7 +84,7 @@ impl Space {
         self.open_room(common, (queue, class), len, now, RESERVE)
     }
 
-    /// Whether an item of `len` bytes fits the segment that is open.
+    /// Returns whether an item of `len` bytes fits in the currently open segment.
     #[inline]
     pub(crate) fn is_open_for(
         &self,
@@ -89,7 +96,8 @@ impl Space {
         id != 0 && self.segs[id as usize].len as usize + len <= common.geometry.seg_len
     }
 
-    /// Writes an item where room was made, and makes `old`'s word or a new one point to it.
+    /// Writes an item into previously reserved space. Repoints the table entry `old` to it, or
+    /// inserts a new table entry.
     #[inline(always)]
     #[expect(clippy::too_many_arguments, reason = "an inner step: its caller holds all of them")]
     pub(crate) fn store(
@@ -107,7 +115,8 @@ impl Space {
         draft.encode(version, &mut self.bufs[id][offset..]);
         let location = self.bump(queue, class, len);
         if let Payload::Handle { handle, .. } = draft.payload {
-            // Before the old item dies: it would take the handle along if that still named it.
+            // Relocate the handle first. Marking the old item dead would free a handle that still
+            // referred to it.
             self.handles.relocate(handle, location);
         }
         let table_idx = common.table_idx(at.slot);

@@ -1,4 +1,4 @@
-//! An item: the bytes of an entry in the log.
+//! The item format: the encoding of an entry in a log segment.
 //!
 //! ```text
 //! flags u16 · klen u8 · vlen u16 (u32 if WIDE) · version u56
@@ -6,10 +6,11 @@
 //! key · value · [length u8 · text if type is 0xFFFF] · zeros to a multiple of 4
 //! ```
 //!
-//! All numbers are little endian. A LARGE item has no key and, in place of a value, a `u32` handle to
-//! them; its `vlen` is the true length. The text of a content type stands behind the value, so that who
-//! looks for a key or a value need not know of it. Deadlines count milliseconds from 2025-01-01 UTC; all ones is
-//! *never*, which a removed deadline leaves behind.
+//! All numbers are little-endian. A LARGE item has no key, and its value is replaced by a `u32`
+//! handle to the key and value. Its `vlen` is still the real value length. Inline content type text
+//! follows the value, so code that reads a key or value can ignore it. Deadlines are milliseconds
+//! since 2025-01-01 UTC. All ones means *never*, and is written when a deadline is removed in
+//! place.
 
 #[cfg(any(test, fuzzing))]
 pub mod check;
@@ -22,39 +23,39 @@ use ringhold_types::time::UnixTime;
 use crate::entry::KIND_BYTES;
 use crate::large::Large;
 
-/// `vlen` has four bytes.
+/// `vlen` takes four bytes instead of two.
 const WIDE: u16 = 1 << 0;
-/// There is a hard deadline.
+/// The header contains a hard deadline.
 const TTL: u16 = 1 << 1;
-/// There is a soft deadline.
+/// The header contains a soft deadline.
 const SOFT: u16 = 1 << 2;
-/// There are client flags.
+/// The header contains client flags.
 const META: u16 = 1 << 3;
-/// There is a content type.
+/// The header contains a content type.
 const TYPE: u16 = 1 << 4;
-/// Key and value are outside the log.
+/// The key and value are stored outside the log.
 const LARGE: u16 = 1 << 5;
-/// The length of the key has two bytes more.
+/// The header contains a two-byte key length.
 const LONGKEY: u16 = 1 << 6;
-/// The flags that decide where things are.
+/// Mask of the flags that determine the item's layout.
 const SHAPE: u16 = (1 << 7) - 1;
 const KIND_SHIFT: u16 = 7;
 const CREDIT_SHIFT: u16 = 11;
 const CREDIT_MASK: u16 = 7 << CREDIT_SHIFT;
 
-/// Keys longer than this need LONGKEY.
+/// Maximum key length, in bytes, of an item without `LONGKEY`.
 const SHORT_KEY_MAX: usize = 254;
-/// 2025-01-01 UTC in milliseconds since 1970: where stored deadlines start.
+/// The origin of stored deadlines: 2025-01-01 UTC in Unix milliseconds.
 const EPOCH_MS: u64 = 1_735_689_600_000;
-/// The stored deadline that means never.
+/// The encoded deadline of an entry that never expires.
 const NEVER: u64 = (1 << 40) - 1;
-/// Items start at multiples of this.
+/// Alignment of items within a segment, in bytes.
 pub(crate) const ALIGN: usize = 4;
 
-/// Header lengths by shape.
+/// Header lengths in bytes, indexed by the layout flags.
 static HEADER_LENS: [u8; 128] = header_lens();
 
-/// The header of an item that has nothing but a key and a value: most of them.
+/// Header length in bytes of an item without optional fields, which is the common case.
 const HEADER_LEN_PLAIN: usize = 12;
 const _: () = assert!(header_lens()[0] as usize == HEADER_LEN_PLAIN, "no flags, nothing more");
 const _: () = assert!(header_lens()[TTL as usize] == 17, "and of those with a deadline");
@@ -88,8 +89,8 @@ const fn header_lens() -> [u8; 128] {
     lens
 }
 
-/// Whether two keys of one length are the same. Those of 8 to 16 bytes, which are many, are compared as two words that may
-/// overlap.
+/// Compares two keys of equal length. Keys of 8 to 16 bytes are common and are compared as two
+/// possibly overlapping 64-bit words.
 #[inline(always)]
 fn is_same(one: &[u8], other: &[u8]) -> bool {
     match (one.first_chunk::<8>(), one.last_chunk::<8>()) {
@@ -100,21 +101,21 @@ fn is_same(one: &[u8], other: &[u8]) -> bool {
     }
 }
 
-/// The stored form of a deadline.
+/// Encodes a deadline, clamping it to the representable range.
 fn stored(deadline: Option<UnixTime>) -> u64 {
     deadline.map_or(NEVER, |time| time.0.saturating_sub(EPOCH_MS).min(NEVER - 1))
 }
 
-/// An item in a buffer.
+/// A view of an encoded item.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Item<'a> {
-    /// From the item's first byte to the end of its buffer.
+    /// The bytes from the start of the item to the end of its buffer.
     bytes: &'a [u8],
     flags: u16,
 }
 
 impl<'a> Item<'a> {
-    /// The item at the start of `bytes`.
+    /// Creates a view of the item at the start of `bytes`.
     #[inline]
     pub(crate) fn new(bytes: &'a [u8]) -> Self {
         Self { bytes, flags: u16::from_le_bytes([bytes[0], bytes[1]]) }
@@ -140,7 +141,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The length of the value, wherever it is.
+    /// Returns the length of the value, whether it is inline or large.
     #[inline(always)]
     pub(crate) fn value_len(self) -> usize {
         let low = u16::from_le_bytes([self.bytes[3], self.bytes[4]]);
@@ -157,7 +158,7 @@ impl<'a> Item<'a> {
         if self.is_large() { 4 } else { self.value_len() }
     }
 
-    /// The bytes it takes in the log.
+    /// Returns the item's size in the log, including padding.
     #[inline]
     pub(crate) fn len(self) -> usize {
         let len = self.header_len() + self.key_len() + self.payload_len();
@@ -165,7 +166,8 @@ impl<'a> Item<'a> {
         (len + text_len).next_multiple_of(ALIGN)
     }
 
-    /// The bytes of the text of its content type and of the text's length, given that it has a type.
+    /// Returns the size of the inline content type text including its length byte, or 0 if there is
+    /// no text.
     fn text_len(self) -> usize {
         match self.content_type() {
             ContentType::Row(_) => 0,
@@ -178,7 +180,7 @@ impl<'a> Item<'a> {
         self.flags & LARGE != 0
     }
 
-    /// The key; empty for a large item.
+    /// Returns the key, which is empty for a large item.
     #[inline]
     pub(crate) fn key(self) -> &'a [u8] {
         let at = self.header_len();
@@ -191,7 +193,8 @@ impl<'a> Item<'a> {
         &self.bytes[at..at + self.payload_len()]
     }
 
-    /// The value, if the key is `key` and the item has nothing more than these and perhaps a deadline: most have not.
+    /// Fast path for reads: returns the value if the key matches and the item has no optional field
+    /// other than a hard deadline.
     #[inline(always)]
     pub(crate) fn plain_value_of(self, key: &[u8]) -> Option<&'a [u8]> {
         if self.flags & SHAPE & !TTL != 0 || self.key_len() != key.len() {
@@ -201,7 +204,7 @@ impl<'a> Item<'a> {
         if is_same(own, key) { rest.get(..self.value_len()) } else { None }
     }
 
-    /// The handle of a large item.
+    /// Returns the handle of a large item.
     pub(crate) fn handle(self) -> u32 {
         let at = self.header_len();
         u32::from_le_bytes([
@@ -239,7 +242,7 @@ impl<'a> Item<'a> {
         (ms != NEVER).then(|| UnixTime(EPOCH_MS + ms))
     }
 
-    /// Whether it has room for a hard deadline.
+    /// Returns whether the header has a hard deadline field.
     #[inline]
     pub(crate) fn has_ttl(self) -> bool {
         self.flags & TTL != 0
@@ -250,7 +253,7 @@ impl<'a> Item<'a> {
         if self.has_ttl() { self.deadline_at(self.hard_at()) } else { None }
     }
 
-    /// Whether it is invisible at `now`.
+    /// Returns whether the item has expired at `now`.
     #[inline(always)]
     pub(crate) fn is_expired(self, now: UnixTime) -> bool {
         self.has_ttl() && self.hard().is_some_and(|deadline| deadline <= now)
@@ -297,15 +300,15 @@ impl<'a> Item<'a> {
     }
 }
 
-/// Sets the credit of the item at the start of `bytes`.
+/// Sets the eviction credit of the item at the start of `bytes`.
 pub(crate) fn set_credit(bytes: &mut [u8], credit: u8) {
     let flags = u16::from_le_bytes([bytes[0], bytes[1]]);
     let flags = (flags & !CREDIT_MASK) | (u16::from(credit & 7) << CREDIT_SHIFT);
     bytes[..2].copy_from_slice(&flags.to_le_bytes());
 }
 
-/// Sets the deadlines of the item at the start of `bytes`; false, and nothing done, unless it has
-/// room for each that is given.
+/// Updates the deadlines of the item at the start of `bytes` in place. Returns false and changes
+/// nothing if the header lacks a field for one of the given deadlines.
 pub(crate) fn set_deadlines(bytes: &mut [u8], deadlines: Deadlines) -> bool {
     let item = Item::new(bytes);
     let (has_ttl, has_soft) = (item.flags & TTL != 0, item.flags & SOFT != 0);
@@ -322,8 +325,8 @@ pub(crate) fn set_deadlines(bytes: &mut [u8], deadlines: Deadlines) -> bool {
     true
 }
 
-/// Where the value of the item at the start of `bytes` begins, if that is the item of `key` and has a value of so many bytes and
-/// nothing else: no deadline, no type.
+/// Returns the value's offset in the item at the start of `bytes`, provided that the item has the
+/// given key and value length and no optional fields.
 #[inline]
 pub(crate) fn plain_value_at(bytes: &[u8], key: &[u8], value_len: usize) -> Option<usize> {
     let item = Item::new(bytes);
@@ -332,22 +335,22 @@ pub(crate) fn plain_value_at(bytes: &[u8], key: &[u8], value_len: usize) -> Opti
     is_it.then(|| HEADER_LEN_PLAIN + key.len())
 }
 
-/// Gives the item at the start of `bytes`, which has nothing but a key and a value, another version.
+/// Sets the version of the item at the start of `bytes`, which must have no optional fields.
 #[inline]
 pub(crate) fn set_plain_version(bytes: &mut [u8], version: Version) {
     bytes[5..HEADER_LEN_PLAIN].copy_from_slice(&version.0.to_le_bytes()[..7]);
 }
 
-/// What stands behind the header.
+/// The data that follows an item's header.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Payload<'a> {
-    /// Key and value.
+    /// The key and value, stored in the log.
     Inline { key: &'a [u8], value: &'a [u8] },
-    /// A handle to them, and the length of the value.
+    /// A handle to a key and value stored outside the log, with the value's length.
     Handle { handle: u32, value_len: usize },
 }
 
-/// An item to be written.
+/// An item that has not been encoded yet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Draft<'a> {
     pub(crate) payload: Payload<'a>,
@@ -359,7 +362,7 @@ pub(crate) struct Draft<'a> {
 }
 
 impl Draft<'_> {
-    /// The text that stands behind the value, if any.
+    /// Returns the content type text to store after the value, if any.
     fn text(&self) -> Option<&[u8]> {
         match self.content_type {
             ContentType::Row(_) => None,
@@ -385,7 +388,7 @@ impl Draft<'_> {
             | (u16::from(self.credit & 7) << CREDIT_SHIFT)
     }
 
-    /// The bytes it will take.
+    /// Returns the encoded size in bytes, including padding.
     #[inline(always)]
     pub(crate) fn len(&self) -> usize {
         let header = usize::from(HEADER_LENS[usize::from(self.flags() & SHAPE)]);
@@ -397,13 +400,14 @@ impl Draft<'_> {
         (header + payload + text).next_multiple_of(ALIGN)
     }
 
-    /// Whether it can take the place of `item`.
+    /// Returns whether this draft can overwrite `item` in place, which requires the same layout and
+    /// length.
     #[inline]
     pub(crate) fn fits_over(&self, item: Item<'_>) -> bool {
         self.flags() & SHAPE == item.flags & SHAPE && !item.is_large() && self.len() == item.len()
     }
 
-    /// Writes it to the start of `out`.
+    /// Encodes the item at the start of `out`.
     #[inline(always)]
     pub(crate) fn encode(&self, version: Version, out: &mut [u8]) {
         match self.payload {
@@ -424,7 +428,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Writes it over the item of the same key at the start of `out`, whose shape and length it has.
+    /// Overwrites the item at the start of `out`, which must have the same key, layout and length.
     #[inline]
     pub(crate) fn encode_over(&self, version: Version, out: &mut [u8]) {
         let Payload::Inline { key, value } = self.payload else {
@@ -436,7 +440,7 @@ impl Draft<'_> {
         self.encode_end(end, out);
     }
 
-    /// Writes what stands behind the payload that ends at `at`.
+    /// Writes the content type text and the padding after a payload that ends at offset `at`.
     #[inline]
     fn encode_end(&self, mut at: usize, out: &mut [u8]) {
         if let Some(text) = self.text() {
@@ -450,7 +454,7 @@ impl Draft<'_> {
         }
     }
 
-    /// Writes what stands before the key; how many bytes that are.
+    /// Writes the header and returns its length in bytes.
     #[inline(always)]
     fn encode_header(
         &self,
@@ -518,7 +522,7 @@ impl Draft<'_> {
     }
 }
 
-/// The length that counts for eviction: of the item, and of its large value.
+/// Returns an item's size for eviction purposes: its length plus the charge of any large value.
 pub(crate) fn weight(item_len: usize, large: Option<&Large>) -> u64 {
     u64::try_from(item_len).unwrap_or(u64::MAX).saturating_add(large.map_or(0, Large::charge))
 }

@@ -1,13 +1,15 @@
-//! Large values: pages outside the log, charged until the last reader lets go.
+//! Large values, which are stored in pages outside the log and stay charged until their last reader
+//! drops them.
 //!
-//! Pages hold the value only; the key is kept beside them in the space's list of handles. (The
-//! design put key and value into the pages; apart, a value can be received before its command is
-//! known.) A value is never contiguous and not copied when it is stored or read: the network fills
-//! [`LargeWriter::spare`], readers send [`Large::chunks`].
+//! Pages hold only the value. The key is stored in the namespace's handle table, which allows a
+//! value to be received before its command is known. A value is never contiguous, and is not copied
+//! when it is stored or read: the network layer fills [`LargeWriter::spare`], and readers send
+//! [`Large::chunks`].
 //!
-//! Invariant: the bytes of all pages of a value, full or not yet allocated, are charged to the
-//! budget from [`LargeWriter`]'s making until the last `Arc` drops. A writer is made longer when
-//! more comes than was announced ([`Shard::grow_large`](crate::shard::Shard::grow_large)), each time after the charge was taken.
+//! Invariant: all pages of a value, allocated or not, are charged to the budget from the creation
+//! of its [`LargeWriter`] until its last `Arc` is dropped. If more data arrives than was announced,
+//! [`Shard::grow_large`](crate::shard::Shard::grow_large) charges the difference before it extends
+//! the writer.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -18,16 +20,16 @@ use core::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use crate::budget::Budget;
 
-/// The length of a page, in bytes.
+/// Page size, in bytes.
 pub const PAGE_LEN: usize = 64 * 1024;
-/// The last page of a value is rounded up to this, in bytes.
+/// The last page of a value is rounded up to a multiple of this many bytes.
 const PAGE_STEP: usize = 4 * 1024;
-/// Bytes charged for the bookkeeping of a value: its `Arc` and the allocator's share.
+/// Bytes charged per value for its `Arc` and allocator overhead.
 const FIXED_CHARGE: u64 = 128;
-/// Bytes charged for the bookkeeping of each page.
+/// Bytes charged per page for metadata.
 const PAGE_CHARGE: u64 = 32;
 
-/// The bytes charged for a value of `len` bytes.
+/// Returns the bytes charged for a value of `len` bytes.
 pub(crate) fn charge_of(len: usize) -> u64 {
     let pages = len.div_ceil(PAGE_LEN);
     let last = (len % PAGE_LEN).next_multiple_of(PAGE_STEP);
@@ -35,7 +37,7 @@ pub(crate) fn charge_of(len: usize) -> u64 {
     wide(whole) + wide(last) + wide(pages) * PAGE_CHARGE + FIXED_CHARGE
 }
 
-/// The length of the longest value whose charge is surely within `bytes`.
+/// Returns the largest value length whose charge is guaranteed not to exceed `bytes`.
 pub(crate) fn len_within(bytes: u64) -> usize {
     let bytes = bytes.saturating_sub(FIXED_CHARGE);
     let page = wide(PAGE_LEN) + PAGE_CHARGE;
@@ -48,17 +50,20 @@ fn wide(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// How the bytes of a large value come.
+/// How the bytes of a large value arrive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Coming {
-    /// While other calls are served: all such values together have a share of the memory.
+    /// Incrementally, while other calls are served. All such values share a bounded fraction of
+    /// memory.
     InParts,
-    /// With the call that stores them. It waits for no other value: that may be one of the same command.
+    /// All at once, in the call that stores the value. It never waits for other incoming values,
+    /// because they may belong to the same command.
     Whole,
 }
 
 impl Coming {
-    /// How much room there has to be in its namespace for a value of `len` bytes, of which `charge` is not charged yet.
+    /// Returns the free quota that a value of `len` bytes needs in its namespace, where `charge` is
+    /// the part that is not charged yet.
     pub(crate) fn room(self, len: usize, charge: u64) -> u64 {
         match self {
             Self::InParts => charge,
@@ -67,8 +72,8 @@ impl Coming {
     }
 }
 
-/// Bytes taken from the budget, given back on drop. They are held by the shard between [`LargeWriter::finish`] and
-/// [`Large::orphan`] only.
+/// Bytes charged to the budget and released on drop. They count toward the shard only between
+/// [`LargeWriter::finish`] and [`Large::orphan`].
 #[derive(Debug)]
 struct Charge {
     budget: Arc<Budget>,
@@ -87,7 +92,7 @@ impl Drop for Charge {
 pub struct Large {
     pages: Vec<Box<[u8]>>,
     len: usize,
-    /// Whether the store has let go and only readers are left.
+    /// Whether the store has removed the value, so that only readers keep it alive.
     orphan: AtomicBool,
     charge: Charge,
 }
@@ -99,24 +104,25 @@ const _: () = assert!(
 const _: () = assert!(size_of::<Box<[u8]>>() as u64 <= PAGE_CHARGE, "so is each page's place");
 
 impl Large {
-    /// Its length in bytes.
+    /// Returns the length of the value, in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// Whether it has no bytes.
+    /// Returns whether the value is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Its bytes in order, in pieces of up to [`PAGE_LEN`].
+    /// Iterates over the value in chunks of at most [`PAGE_LEN`] bytes.
     pub fn chunks(&self) -> impl Iterator<Item = &[u8]> {
         (0..self.len).step_by(PAGE_LEN).map(|offset| self.chunk_at(offset))
     }
 
-    /// The bytes from `offset` to the end of their page; empty from the end of the value on.
+    /// Returns the bytes from `offset` to the end of that page. The result is empty at or past the
+    /// end of the value.
     #[must_use]
     pub fn chunk_at(&self, offset: usize) -> &[u8] {
         let page_idx = offset / PAGE_LEN;
@@ -125,12 +131,12 @@ impl Large {
         page.get(offset % PAGE_LEN..end).unwrap_or(&[])
     }
 
-    /// Bytes charged for it.
+    /// Returns the bytes charged for the value.
     pub(crate) fn charge(&self) -> u64 {
         self.charge.bytes
     }
 
-    /// Has the last page that is there be as long as it is in a value of `len` bytes.
+    /// Resizes the last allocated page for a value of `len` bytes.
     fn fit_last_page(&mut self, len: usize) {
         let Some(idx) = self.pages.len().checked_sub(1) else { return };
         let page_len = len.saturating_sub(idx * PAGE_LEN).next_multiple_of(PAGE_STEP).min(PAGE_LEN);
@@ -142,7 +148,8 @@ impl Large {
         }
     }
 
-    /// Counts the value as held by readers only, until they let go too.
+    /// Marks the value as removed from the store. Its bytes count as pinned until the last reader
+    /// drops it.
     pub(crate) fn orphan(&self) {
         self.charge.budget.pin(self.charge.shard, self.charge.bytes);
         self.orphan.store(true, Relaxed);
@@ -157,7 +164,7 @@ impl Drop for Large {
     }
 }
 
-/// A large value being received; dropping it gives its charge back.
+/// A large value that is being received. Dropping the writer releases its charge.
 #[derive(Debug)]
 pub struct LargeWriter {
     /// `None` only after [`LargeWriter::finish`].
@@ -166,8 +173,8 @@ pub struct LargeWriter {
 }
 
 impl LargeWriter {
-    /// A writer of `len` bytes, whose charge shard `shard` has taken from `budget` and counted as
-    /// being written.
+    /// Creates a writer for `len` bytes. The caller has already charged `budget` and registered the
+    /// bytes as being written.
     pub(crate) fn new(budget: Arc<Budget>, shard: usize, len: usize) -> Self {
         let charge = Charge { budget, shard, bytes: charge_of(len) };
         let pages = Vec::with_capacity(len.div_ceil(PAGE_LEN));
@@ -175,33 +182,36 @@ impl LargeWriter {
         Self { value: Some(value), filled: 0 }
     }
 
-    /// The length of the value, in bytes.
+    /// Returns the total length of the value, in bytes.
     #[must_use]
     pub fn len(&self) -> usize {
         self.value.as_ref().map_or(0, Large::len)
     }
 
-    /// Whether the value has no bytes.
+    /// Returns whether the value's total length is zero.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// How many bytes are still to come.
+    /// Returns the number of bytes that have not been written yet.
     #[must_use]
     pub fn remaining(&self) -> usize {
         self.len() - self.filled
     }
 
-    /// The part of the current page that is not filled: at most [`LargeWriter::remaining`] bytes,
-    /// empty only when nothing remains. Allocates the page when it is a new one.
+    /// Returns the unfilled part of the current page, allocating the page if necessary.
+    ///
+    /// The slice has at most [`LargeWriter::remaining`] bytes and is empty only if the value is
+    /// complete.
     pub fn spare(&mut self) -> &mut [u8] {
         let Some(value) = &mut self.value else { return &mut [] };
         let page_idx = self.filled / PAGE_LEN;
         let page_start = page_idx * PAGE_LEN;
         if self.filled < value.len && page_idx == value.pages.len() {
             let len = (value.len - page_start).next_multiple_of(PAGE_STEP).min(PAGE_LEN);
-            // Asked for as zeros: only such memory gets blocks in huge pages (docs/decisions/0019).
+            // Allocate zeroed memory: the block allocator serves only zeroed requests from huge
+            // pages (docs/design/engine.md).
             value.pages.push(vec![0; len].into_boxed_slice());
         }
         let end = (value.len - page_start).min(PAGE_LEN);
@@ -209,21 +219,21 @@ impl LargeWriter {
         page.and_then(|page| page.get_mut(self.filled - page_start..end)).unwrap_or(&mut [])
     }
 
-    /// Counts the first `len` bytes of [`LargeWriter::spare`] as filled.
+    /// Marks the first `len` bytes of [`LargeWriter::spare`] as filled.
     ///
     /// # Panics
     ///
-    /// When the spare part is shorter.
+    /// Panics if `len` exceeds the length of that slice.
     pub fn advance(&mut self, len: usize) {
         assert!(len <= self.spare().len(), "only spare bytes are filled");
         self.filled += len;
     }
 
-    /// Copies `bytes` in.
+    /// Appends `bytes` to the value.
     ///
     /// # Panics
     ///
-    /// When more than [`LargeWriter::remaining`] bytes are given.
+    /// Panics if `bytes` is longer than [`LargeWriter::remaining`].
     pub fn write(&mut self, mut bytes: &[u8]) {
         assert!(bytes.len() <= self.remaining(), "no more is written than was announced");
         while !bytes.is_empty() {
@@ -235,11 +245,12 @@ impl LargeWriter {
         }
     }
 
-    /// Moves what was filled up by `gap` bytes, which then count as filled: they are to be [written over](LargeWriter::overwrite).
+    /// Shifts the filled bytes toward the end by `gap` bytes. The gap counts as filled, and the
+    /// caller must [overwrite](LargeWriter::overwrite) it.
     ///
     /// # Panics
     ///
-    /// When fewer than `gap` bytes [remain](LargeWriter::remaining).
+    /// Panics if fewer than `gap` bytes [remain](LargeWriter::remaining).
     pub fn shift(&mut self, gap: usize) {
         assert!(gap <= self.remaining(), "there is room for what is moved");
         let (mut end, mut left) = (self.filled, gap);
@@ -249,7 +260,7 @@ impl LargeWriter {
             left -= len;
         }
         let Some(value) = self.value.as_mut().filter(|_| gap > 0) else { return };
-        // From the end on, in pieces that lie within one page before and after.
+        // Copy backward, in pieces whose source and destination each lie within one page.
         while end > 0 {
             let len_in_page = |end: usize| (end - 1) % PAGE_LEN + 1;
             let len = len_in_page(end).min(len_in_page(end + gap));
@@ -266,11 +277,11 @@ impl LargeWriter {
         }
     }
 
-    /// Copies `bytes` over those from `offset` on.
+    /// Overwrites filled bytes, starting at `offset`.
     ///
     /// # Panics
     ///
-    /// When not all of these were filled.
+    /// Panics if the range extends past the filled bytes.
     pub fn overwrite(&mut self, mut offset: usize, mut bytes: &[u8]) {
         assert!(offset + bytes.len() <= self.filled, "only what is filled is written over");
         let Some(value) = &mut self.value else { return };
@@ -282,7 +293,7 @@ impl LargeWriter {
         }
     }
 
-    /// Ends the value with what was filled; the charge of the rest is given back.
+    /// Truncates the value to the bytes filled so far and releases the charge for the rest.
     pub fn truncate(&mut self) {
         let filled = self.filled;
         let Some(value) = &mut self.value else { return };
@@ -295,7 +306,8 @@ impl LargeWriter {
         value.charge.budget.release(before - after);
     }
 
-    /// Makes the value `len` bytes long, after the difference was charged and counted as being written.
+    /// Extends the value to `len` bytes. The caller has already charged the difference and
+    /// registered it as being written.
     pub(crate) fn grow(&mut self, len: usize) {
         let Some(value) = &mut self.value else { return };
         assert!(value.len <= len, "a value being received does not lose its bytes");
@@ -304,12 +316,12 @@ impl LargeWriter {
         value.charge.bytes = charge_of(len);
     }
 
-    /// Bytes charged for it.
+    /// Returns the bytes charged for the value.
     pub(crate) fn charge(&self) -> u64 {
         self.value.as_ref().map_or(0, Large::charge)
     }
 
-    /// The finished value, no longer counted as being written.
+    /// Completes the value and moves its charge from the incoming total to its shard.
     pub(crate) fn finish(mut self) -> Arc<Large> {
         assert!(self.remaining() == 0, "a value is complete when it is stored");
         let value = self.value.take().expect("a writer is finished once");

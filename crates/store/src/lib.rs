@@ -1,8 +1,9 @@
-//! The memory of one node: a bounded map from keys to values, divided into shards.
+//! The storage engine of one node: a sharded, memory-bounded map from keys to values.
 //!
-//! Small tables, one for each slot and namespace, point into append-only log segments; S3-FIFO with
-//! size credits decides, segment by segment, what is copied forward and what is dropped. Time, seed
-//! and budget are arguments. This crate knows nothing of nodes, protocols, sockets and threads.
+//! Small hash tables, one per slot and namespace, point into append-only log segments. S3-FIFO with
+//! size credits decides, one segment at a time, which entries are copied forward and which are
+//! dropped. The time, the hash seed and the budget are arguments. This crate does not depend on
+//! nodes, protocols, sockets or threads. See docs/design/engine.md.
 #![no_std]
 
 extern crate alloc;

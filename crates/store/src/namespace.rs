@@ -1,7 +1,8 @@
-//! A space: the storage of one namespace in one shard.
+//! The storage of one namespace within one shard.
 //!
-//! Tables, segments, queues, ghosts and running averages, and the small steps that keep their
-//! counts true. What is decided with them is in `place`, `evict` and `expiry`.
+//! This module holds the tables, segments, queues, ghosts and running averages, and the primitive
+//! operations that keep their counters consistent. The policies built on them are in `insert`,
+//! `evict` and `expiry`.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -24,61 +25,66 @@ use crate::shard::{EVACUATIONS_MAX, Stats};
 use crate::table::{Location, Table, TableEntry};
 use crate::ttl_stats::Expiring;
 
-/// Buffers that only an evacuation may take: one for each queue it can write to.
+/// Number of spare buffers reserved for evacuations, one for each queue that an evacuation can
+/// write to.
 pub(crate) const RESERVE: usize = 2;
-/// The most segments of a space: their numbers have 20 bits in a word, and 0 is none.
+/// Limit on segment ids per namespace. A table entry has 20 bits for the id, and 0 means none.
 pub(crate) const SEGS_MAX: usize = 1 << 20;
-/// Bytes charged for the bookkeeping of a segment: its place in two lists that grow by an eighth.
+/// Bytes charged for a segment's metadata: one element in each of two vectors that grow by an
+/// eighth at a time.
 pub(crate) const SEG_CHARGE: u64 = ((size_of::<Seg>() + size_of::<Box<[u8]>>()) * 9 / 8) as u64;
-/// Segments by which the lists grow at least.
+/// Minimum number of elements by which the segment vectors grow.
 const SEGS_GROWTH_MIN: usize = 8;
-/// Bytes charged for the numbers that only an evacuation may take, number 0, and the least growth of the lists.
+/// Bytes charged up front for the ids reserved for evacuations, for id 0 and for the minimum growth
+/// of the segment vectors.
 const RESERVED_NUMBERS: u64 = (RESERVE + 1 + SEGS_GROWTH_MIN) as u64 * SEG_CHARGE;
 
-/// The most bytes that a call copies beyond what its caller brings (G5 of the design), unless a segment is longer.
+/// Maximum bytes that one call copies in addition to the caller's data, unless a segment is larger
+/// (guarantee G5 in docs/design/engine.md).
 const COPIED_MAX: u64 = 64 * 1024;
-/// The most words that a call moves to smaller tables (G5 of the design).
+/// Maximum number of table entries that one call moves when it shrinks tables (guarantee G5).
 const WORDS_MOVED_MAX: u64 = 32 * 1024;
 
-/// What all spaces of a shard share.
+/// State shared by all namespaces of a shard.
 #[derive(Debug)]
 pub(crate) struct Common {
     pub(crate) idx: usize,
     pub(crate) geometry: Geometry,
     pub(crate) seed: HashSeed,
     pub(crate) budget: Arc<Budget>,
-    /// Empty buffers, charged.
+    /// Empty segment buffers, which remain charged to the budget.
     pub(crate) pool: Vec<Box<[u8]>>,
     pub(crate) roles: Box<[Role]>,
-    /// Numbers segments and clears in one order.
+    /// Counter that gives segment creations and slot clears a total order.
     pub(crate) born: u64,
     pub(crate) work: Work,
-    /// What had been done when the present call began.
+    /// The work counters at the start of the current call.
     pub(crate) before: Work,
-    /// The charge of the large value that the present call brings, in bytes: so many segments as that fills are evacuated for
-    /// it, and half as many are judged, with copies (docs/decisions/0023).
+    /// Charge of the large value that the current call writes, in bytes. The call may evacuate as
+    /// many extra segments as the value fills, plus half as many again under the normal policy
+    /// (docs/design/engine.md).
     pub(crate) brought: u64,
-    /// The words that the present call moves if it has to enlarge the table of its key: no other table gets smaller at their
-    /// cost.
+    /// Number of table entries that the current call moves if it has to grow its key's table. This
+    /// much of the work limit is unavailable for shrinking other tables.
     pub(crate) growth: u64,
-    /// Whether a segment is so large a part of a shard that there are few classes of time to live.
+    /// Whether the shard has so few segments that it uses a reduced set of TTL classes.
     pub(crate) is_coarse: bool,
 }
 
-/// What a shard has done since it was made; differences bound the work of a call.
+/// Cumulative work counters of a shard. The work limits of a call apply to their differences.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Work {
     /// Segments evacuated.
     pub evacuations: u64,
     /// Items copied to another segment.
     pub items_moved: u64,
-    /// Bytes of those items.
+    /// Total bytes of the copied items.
     pub bytes_moved: u64,
-    /// Words moved to a larger or smaller table.
+    /// Table entries moved by growing or shrinking a table.
     pub words_moved: u64,
-    /// Entries evicted, but for those that another member had named.
+    /// Entries evicted, excluding those evicted at the request of another member.
     pub evicted: u64,
-    /// Entries expired.
+    /// Expired entries removed.
     pub expired: u64,
 }
 
@@ -92,7 +98,7 @@ impl Common {
         self.roles.get(self.table_idx(slot)).copied().unwrap_or_default()
     }
 
-    /// What the entries of `slot` are paid from.
+    /// Returns the budget class that entries of `slot` are charged to.
     pub(crate) fn purse(&self, slot: Slot) -> BudgetClass {
         match self.role(slot) {
             Role::Primary => BudgetClass::Common,
@@ -104,37 +110,40 @@ impl Common {
         u64::try_from(self.geometry.seg_len).unwrap_or(u64::MAX)
     }
 
-    /// Notes that a call begins: what it may do is counted from here.
+    /// Starts a new call by resetting the per-call work limits.
     pub(crate) fn begin_call(&mut self) {
         self.before = self.work;
         (self.brought, self.growth) = (0, 0);
     }
 
-    /// How many segments the present call may still evacuate.
+    /// Returns the number of segments that the current call may still evacuate.
     pub(crate) fn evacuations_left(&self) -> u64 {
         let filled = self.brought.div_ceil(self.seg_bytes());
         let most = EVACUATIONS_MAX + filled + filled / 2;
         (self.before.evacuations + most).saturating_sub(self.work.evacuations)
     }
 
-    /// Whether the present call may still copy so many bytes; what may not go is copied all the same.
+    /// Returns whether the current call may copy another `bytes`. Entries that must not be removed
+    /// are copied regardless.
     pub(crate) fn may_copy(&self, bytes: u64) -> bool {
         let copied = self.work.bytes_moved - self.before.bytes_moved;
         copied + bytes <= COPIED_MAX.max(self.seg_bytes()) + self.brought / 2
     }
 
-    /// Whether a segment that may be full of what is worth keeping can still be judged in the present call.
+    /// Returns whether the current call can afford an evacuation under the normal policy, which may
+    /// copy a whole segment.
     pub(crate) fn may_judge(&self) -> bool {
         self.may_copy(self.seg_bytes())
     }
 
-    /// Whether the present call may still move so many words to a smaller table; larger ones must be had.
+    /// Returns whether the current call may move another `words` table entries to shrink a table.
+    /// Growth is never refused for this reason.
     pub(crate) fn may_move(&self, words: usize) -> bool {
         let moved = self.work.words_moved - self.before.words_moved + self.growth;
         moved + u64::try_from(words).unwrap_or(u64::MAX) <= WORDS_MOVED_MAX
     }
 
-    /// Gives empty buffers beyond the reserve back to the budget; false when there are none.
+    /// Frees one pooled buffer in excess of the reserve. Returns false if there is none.
     pub(crate) fn trim(&mut self) -> bool {
         if self.pool.len() <= RESERVE {
             return false;
@@ -144,18 +153,19 @@ impl Common {
         true
     }
 
-    /// Whether [`Common::take`] of `bytes` for entries of primary slots can succeed.
+    /// Returns whether [`Common::take`] of `bytes` could succeed for entries of primary slots.
     pub(crate) fn may_take(&self, bytes: u64) -> bool {
         let spare = u64::try_from(self.pool.len().saturating_sub(RESERVE)).unwrap_or(0);
         self.budget.has_room(bytes.saturating_sub(spare * self.seg_bytes()))
     }
 
-    /// Takes `bytes` from the budget, at the cost of empty buffers if need be.
+    /// Charges `bytes` to this shard, freeing pooled buffers if necessary. Returns false on
+    /// failure.
     pub(crate) fn take(&mut self, bytes: u64, purse: BudgetClass) -> bool {
         self.take_by(|common| common.budget.take(common.idx, bytes, purse))
     }
 
-    /// The same for the pages of a value to be received.
+    /// Charges `bytes` for the pages of an incoming value, freeing pooled buffers if necessary.
     pub(crate) fn take_pages(&mut self, bytes: u64, purse: BudgetClass) -> bool {
         self.take_by(|common| common.budget.take_pages(bytes, purse))
     }
@@ -173,83 +183,86 @@ impl Common {
         self.budget.give(self.idx, bytes);
     }
 
-    /// An empty buffer, from the pool but for `keep`, or newly charged and allocated.
+    /// Returns an empty segment buffer. Takes it from the pool if that holds more than `keep`
+    /// buffers, and otherwise charges and allocates a new one.
     pub(crate) fn buffer(&mut self, keep: usize, purse: BudgetClass) -> Option<Box<[u8]>> {
         if self.pool.len() > keep {
             return self.pool.pop();
         }
         let charged = self.budget.take(self.idx, self.seg_bytes(), purse);
-        // Asked for as zeros: only such memory gets blocks in huge pages (docs/decisions/0019).
+        // Allocate zeroed memory: the block allocator serves only zeroed requests from huge pages
+        // (docs/design/engine.md).
         charged.then(|| alloc::vec![0; self.geometry.seg_len].into_boxed_slice())
     }
 }
 
-/// A table that a clear took out, whose items still count as live.
+/// The table of a cleared slot, whose items have not all been marked dead yet.
 #[derive(Debug)]
 pub(crate) struct Detached {
     pub(crate) table: Table,
-    /// Items of segments born later are not the table's.
+    /// Sequence number of the clear. Segments created later hold no items of this table.
     pub(crate) at: u64,
-    /// The fragment from which the walk proceeds.
+    /// The fragment at which reclamation resumes.
     pub(crate) from: u32,
 }
 
-/// The storage of one namespace.
+/// The tables, segments and eviction state of one namespace in one shard.
 #[derive(Debug)]
 pub(crate) struct Space {
     pub(crate) ns: NamespaceId,
     pub(crate) tables: Box<[Table]>,
-    /// By segment number; an empty slice where there is no segment.
+    /// Segment buffers, indexed by segment id. An unused id has an empty slice.
     pub(crate) bufs: Vec<Box<[u8]>>,
     pub(crate) segs: Vec<Seg>,
     pub(crate) holes: Vec<u32>,
     pub(crate) queues: [VecDeque<u32>; 3],
-    /// 0: none.
+    /// Id of the open segment for each queue and TTL class, or 0 if there is none.
     pub(crate) open: [[u32; CLASSES]; 3],
     pub(crate) ghosts: Ghosts,
     pub(crate) handles: Handles,
     pub(crate) detached: VecDeque<Detached>,
-    /// The running mean size of entries, in sixteenths of a byte; 0 before the first.
+    /// Running mean of the entry size, in sixteenths of a byte. 0 before the first insert.
     pub(crate) avg: u64,
     pub(crate) entries: u64,
-    /// Those of them that have a deadline.
+    /// Statistics of the entries that have a deadline.
     pub(crate) expiring: Expiring,
-    /// All charged bytes.
+    /// Total bytes charged for this namespace.
     pub(crate) held: u64,
-    /// Bytes of large values and their keys, by queue.
+    /// Bytes of large values and their keys, per queue.
     pub(crate) large_bytes: [u64; 3],
-    /// Segments in use by queue.
+    /// Number of segments in use, per queue.
     pub(crate) seg_count: [u64; 3],
-    /// Bytes of sealed segments that are not live.
+    /// Dead bytes in sealed segments.
     pub(crate) dead: u64,
-    /// Segments of classes with a time to live.
+    /// Number of segments that hold entries with a TTL.
     pub(crate) ttl_segs: u64,
-    /// Bytes of entries in Backup whose slot became primary, at most.
+    /// Upper bound on the bytes in the Backup queue that belong to slots since promoted to primary.
     pub(crate) promoted: u64,
     pub(crate) quota: Option<u64>,
     pub(crate) evicts: bool,
-    /// Where the search for expired segments proceeds, and how many are left of its pass.
+    /// Position of the expiry sweep. `sweep_left` counts the segments remaining in its pass.
     pub(crate) tick_at: usize,
     pub(crate) sweep_left: usize,
-    /// Where the search for a segment to compact proceeds.
+    /// Position at which the next search for a segment to compact starts.
     pub(crate) worst_at: usize,
-    /// Up to where entries of the Backup queue were named last: when the segment was born, and the place in it.
+    /// Position up to which Backup entries were last offered for eviction: the segment's sequence
+    /// number and an offset in it.
     pub(crate) named: (u64, usize),
 }
 
 impl Space {
-    /// The bytes charged for an empty space.
+    /// Returns the bytes charged for an empty namespace in one shard.
     pub(crate) fn fixed_charge(geometry: &Geometry) -> u64 {
         Self::fixed_charge_of(geometry.slots_per_shard())
     }
 
-    /// The same, for this many slots.
+    /// Returns the bytes charged for an empty namespace in a shard with `slots` slots.
     pub(crate) fn fixed_charge_of(slots: usize) -> u64 {
         let directory = slots * size_of::<Table>();
         u64::try_from(directory + size_of::<Self>()).unwrap_or(u64::MAX) + RESERVED_NUMBERS
     }
 
-    /// An empty space, whose fixed charge was taken.
+    /// Creates an empty namespace store. The caller has already paid its fixed charge.
     pub(crate) fn new(ns: NamespaceId, geometry: &Geometry) -> Self {
         let mut tables = Vec::new();
         tables.resize_with(geometry.slots_per_shard(), Table::default);
@@ -282,19 +295,19 @@ impl Space {
         }
     }
 
-    /// The item at `location`.
+    /// Returns the item at `location`.
     #[inline]
     pub(crate) fn item(&self, location: Location) -> Item<'_> {
         Item::new(&self.bufs[location.seg()][location.offset()..])
     }
 
-    /// Where the item at `location` is, so that it can be fetched before it is read.
+    /// Returns a prefetch hint for the item at `location`.
     #[inline]
     pub(crate) fn item_hint(&self, location: Location) -> Hint {
         Hint::of(&self.bufs[location.seg()][location.offset()])
     }
 
-    /// The entry that `word` points to.
+    /// Returns the entry that `word` points to.
     #[inline]
     pub(crate) fn entry(&self, word: TableEntry) -> EntryRef<'_> {
         let item = self.item(word.location());
@@ -302,7 +315,7 @@ impl Space {
         EntryRef { item, held, freq: word.freq(), fragment: word.fragment() }
     }
 
-    /// The place and word of `key` in the table `table_idx`.
+    /// Looks up `key` in table `table_idx` and returns the index and value of its table entry.
     #[inline]
     pub(crate) fn find(
         &self,
@@ -313,7 +326,7 @@ impl Space {
         self.tables[table_idx].find(at.fragment(), |word| self.has_key(word, key))
     }
 
-    /// Whether the entry that `word` points to has this key.
+    /// Returns whether the item that `word` points to has the given key.
     #[inline]
     pub(crate) fn has_key(&self, word: TableEntry, key: &[u8]) -> bool {
         let item = self.item(word.location());
@@ -323,7 +336,8 @@ impl Space {
         item.key() == key
     }
 
-    /// Whether `bytes` more are within the space's quota; entries of backup slots do not count.
+    /// Returns whether another `bytes` fit in the namespace's quota. Entries of backup slots do not
+    /// count.
     pub(crate) fn is_within_quota(&self, common: &Common, bytes: u64) -> bool {
         let Some(quota) = self.quota else { return true };
         let backup = Queue::Backup.idx();
@@ -331,7 +345,8 @@ impl Space {
         (self.held - backups).saturating_add(bytes) <= quota
     }
 
-    /// Whether less than a fourth is left of the space's quota, or of the engine's memory.
+    /// Returns whether less than a quarter of the namespace's quota or of the engine's memory is
+    /// free.
     pub(crate) fn is_nearly_full(&self, common: &Common) -> bool {
         let fourth = |bytes: u64| bytes / 4;
         let limit = common.budget.limit();
@@ -339,12 +354,13 @@ impl Space {
             || !self.is_within_quota(common, self.quota.map_or(0, fourth))
     }
 
-    /// The number of segments in use.
+    /// Returns the number of segments in use.
     pub(crate) fn used_segments(&self) -> u64 {
         self.seg_count.iter().sum()
     }
 
-    /// Starts a segment with this buffer, under a new number, whose bookkeeping was charged, or one that is free.
+    /// Opens a segment on `buf` and returns its id. If `is_new`, allocates a new id, whose metadata
+    /// the caller has charged. Otherwise reuses a free id.
     pub(crate) fn add_segment(&mut self, seg: Seg, buf: Box<[u8]>, is_new: bool) -> u32 {
         let (queue, class) = (seg.queue.idx(), usize::from(seg.class));
         self.held += u64::try_from(buf.len()).unwrap_or(u64::MAX);
@@ -369,7 +385,7 @@ impl Space {
         id
     }
 
-    /// Ends the open segment of a queue and class, if there is one.
+    /// Seals the open segment of the given queue and TTL class, if there is one.
     pub(crate) fn seal(&mut self, queue: Queue, class: u8) {
         let id = mem::take(&mut self.open[queue.idx()][usize::from(class)]);
         if id == 0 {
@@ -378,7 +394,7 @@ impl Space {
         self.enqueue(id);
     }
 
-    /// Puts a segment at the end of its queue.
+    /// Marks a segment as sealed and appends it to its queue.
     pub(crate) fn enqueue(&mut self, id: u32) {
         let seg = &mut self.segs[id as usize];
         seg.state = State::Sealed;
@@ -386,7 +402,7 @@ impl Space {
         self.queues[seg.queue.idx()].push_back(id);
     }
 
-    /// Takes a sealed segment out of its queue, to be evacuated.
+    /// Removes a sealed segment from its queue in preparation for evacuation.
     pub(crate) fn dequeue(&mut self, id: u32) {
         let seg = &mut self.segs[id as usize];
         assert!(seg.state == State::Sealed, "only sealed segments are evacuated");
@@ -398,7 +414,7 @@ impl Space {
         }
     }
 
-    /// Ends a segment that is under evacuation; its buffer goes to the pool.
+    /// Frees an evacuated segment and returns its buffer to the pool.
     pub(crate) fn free_segment(&mut self, common: &mut Common, id: u32, buf: Box<[u8]>) {
         let seg = mem::replace(&mut self.segs[id as usize], Seg::HOLE);
         self.seg_count[seg.queue.idx()] -= 1;
@@ -408,8 +424,8 @@ impl Space {
         common.pool.push(buf);
     }
 
-    /// Counts the item at `location` as dead, gives up its large value if it has one, and frees its
-    /// segment if that was the last.
+    /// Marks the item at `location` as dead and releases any large value. Frees the segment if it
+    /// is sealed and has no live items left.
     pub(crate) fn kill(&mut self, common: &mut Common, location: Location) {
         let item = self.item(location);
         let len = item.len();
@@ -430,14 +446,14 @@ impl Space {
         }
     }
 
-    /// Gives up the large value of the item at `location`, if it is still that item's.
+    /// Releases a large value, if the item at `location` still owns its handle.
     pub(crate) fn free_handle(&mut self, common: &Common, handle: u32, location: Location) {
         let Some(held) = self.handles.take(handle, location) else { return };
         let key_charge = Held::key_charge(held.key.len());
         let value_charge = held.value.charge();
         let seg = &mut self.segs[location.seg()];
         if seg.class != 0 {
-            // What is expired there is a greater part of it now: counted again by the next tick.
+            // The segment's expired share may have grown, so make the next tick recompute it.
             seg.due = 0;
         }
         let queue = seg.queue.idx();
@@ -447,8 +463,8 @@ impl Space {
         held.value.orphan();
     }
 
-    /// Takes the word at `idx` out of a table and counts the entry as gone; its item stays to be
-    /// killed.
+    /// Removes the table entry at `idx` and updates the counters. The caller must still mark the
+    /// item as dead.
     pub(crate) fn unlink(&mut self, table_idx: usize, idx: usize, item_len: usize) {
         let table = &mut self.tables[table_idx];
         table.remove(idx);
@@ -456,7 +472,7 @@ impl Space {
         self.entries -= 1;
     }
 
-    /// Counts the large value of the item at `location` for `queue` from now on.
+    /// Moves the accounting for the large value of the item at `location` to `queue`.
     pub(crate) fn move_large(&mut self, handle: u32, location: Location, queue: Queue) {
         let Some(held) = self.handles.get(handle) else { return };
         let bytes = held.value.charge() + Held::key_charge(held.key.len());
@@ -465,7 +481,7 @@ impl Space {
         self.large_bytes[queue.idx()] += bytes;
     }
 
-    /// Counts of the space.
+    /// Returns the namespace's entry count and memory usage.
     pub(crate) fn stats(&self) -> Stats {
         let in_log: u64 = self.tables.iter().map(|table| table.item_bytes).sum();
         Stats {
@@ -476,7 +492,7 @@ impl Space {
         }
     }
 
-    /// Asserts the promises of the space and its parts.
+    /// Asserts the invariants of the namespace's tables, segments and memory accounting.
     pub(crate) fn check_invariants(&self) {
         let mut live = alloc::vec![0u64; self.segs.len()];
         let (mut entries, mut expiring) = (0, Expiring::default());

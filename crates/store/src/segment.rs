@@ -1,7 +1,7 @@
-//! The bookkeeping of a segment: what is known about its items without touching them.
+//! Segment metadata, which summarizes a segment's items so that they need not be read.
 //!
-//! Buffers live apart from this, in one dense array, so that a look-up's way from a word to its item
-//! is one access to a small array.
+//! The buffers are stored separately in one dense array. A lookup therefore gets from a table entry
+//! to its item with a single access to a small array.
 
 use alloc::boxed::Box;
 
@@ -9,12 +9,12 @@ use ringhold_types::time::UnixTime;
 
 use crate::item::ALIGN;
 
-/// The queue that a segment belongs to.
+/// The FIFO queue that a segment belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Queue {
-    /// New entries.
+    /// Newly inserted entries.
     Small,
-    /// Entries that were used again.
+    /// Entries that were reused.
     Main,
     /// Entries of backup slots.
     Backup,
@@ -30,29 +30,30 @@ impl Queue {
     }
 }
 
-/// What a segment's number stands for at the moment.
+/// The lifecycle state of a segment id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// Nothing: the number is free.
+    /// The id is unused.
     Hole,
-    /// Items are appended to it.
+    /// The segment accepts new items.
     Open,
-    /// It stands in its queue.
+    /// The segment accepts no more items and is in its queue.
     Sealed,
-    /// Its items are being moved or removed; the number stays taken until the last one is.
+    /// The segment's items are being copied or removed. The id stays in use until that finishes.
     Evacuating,
 }
 
-/// The number of classes of time to live.
+/// Number of TTL classes.
 pub(crate) const CLASSES: usize = 8;
-/// The widths of the classes in milliseconds; class 0 has no time to live.
+/// Width of each TTL class, in milliseconds. Class 0 holds entries without a TTL.
 const WIDTHS_MS: [u64; CLASSES] =
     [0, 8_000, 64_000, 512_000, 4_096_000, 32_400_000, 259_200_000, 2_592_000_000];
 const STEPS: usize = 16;
-/// The unit of the histogram, in bytes: what items are aligned to. The counts of a segment of 256 KiB fit 16 bits.
+/// Unit of the deadline histogram, in bytes. Equal to the item alignment, so that the counts of a
+/// 256 KiB segment fit in 16 bits.
 const UNIT: u64 = ALIGN as u64;
 
-/// The class of an entry with this deadline; `coarse` engines have only a few classes.
+/// Returns the TTL class for `deadline`. With `coarse`, only three classes are used.
 pub(crate) fn class_of(deadline: Option<UnixTime>, now: UnixTime, coarse: bool) -> u8 {
     let Some(deadline) = deadline else { return 0 };
     let remaining = deadline.0.saturating_sub(now.0);
@@ -70,28 +71,29 @@ pub(crate) fn class_of(deadline: Option<UnixTime>, now: UnixTime, coarse: bool) 
     }
 }
 
-/// The width of `class` in milliseconds.
+/// Returns the width of `class`, in milliseconds.
 fn width_ms(class: u8) -> u64 {
     WIDTHS_MS.get(usize::from(class)).copied().unwrap_or(0)
 }
 
-/// One segment.
+/// The metadata of one segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Seg {
     /// Bytes written.
     pub(crate) len: u32,
-    /// Bytes of items that words point to (or pointed to, in tables not yet walked after a clear).
+    /// Bytes of items that a table entry points to. Includes cleared tables that have not been
+    /// reclaimed yet.
     pub(crate) live: u32,
-    /// Its place in the order of all segments ever made.
+    /// Sequence number that orders the shard's segments by creation.
     pub(crate) born: u64,
     pub(crate) state: State,
     pub(crate) queue: Queue,
     pub(crate) class: u8,
-    /// No item dies later, in milliseconds since 1970, but the timeless ones.
+    /// Upper bound on the items' deadlines, in Unix milliseconds. Ignores items without a deadline.
     pub(crate) max_deadline: u64,
-    /// Until then no more than a third of its items is past its deadline, in milliseconds since 1970.
+    /// Time before which at most a third of the segment has expired, in Unix milliseconds.
     pub(crate) due: u64,
-    /// Items without a deadline among those with one.
+    /// Number of items without a deadline in a segment of a TTL class.
     pub(crate) timeless: u32,
     opened: u64,
     hist: [u16; STEPS],
@@ -119,7 +121,7 @@ impl Seg {
         Self { state: State::Open, queue, class, born, opened: now.0, ..Self::HOLE }
     }
 
-    /// Bytes written and no longer live.
+    /// Returns the number of written bytes that are no longer live.
     pub(crate) fn dead(&self) -> u64 {
         u64::from(self.len - self.live)
     }
@@ -133,7 +135,7 @@ impl Seg {
         usize::try_from(step).unwrap_or(STEPS).min(STEPS - 1)
     }
 
-    /// Notes the deadline of an item of `len` bytes.
+    /// Records the deadline of an item of `len` bytes.
     pub(crate) fn note_deadline(&mut self, deadline: Option<UnixTime>, len: usize) {
         if self.class == 0 {
             return;
@@ -143,13 +145,14 @@ impl Seg {
             return;
         };
         self.max_deadline = self.max_deadline.max(deadline.0);
-        // One item may be a third. What is over when it comes is counted then, and from then on exact.
+        // A single item can make up a third of the segment, so assume the earliest deadline. The
+        // sweep computes the exact time when this one arrives.
         self.due = self.due.min(deadline.0);
         let count = &mut self.hist[self.step_of(deadline)];
         *count = count.saturating_add(units(len));
     }
 
-    /// The same for an item whose deadline was `before`.
+    /// Records that the deadline of an item of `len` bytes changed from `before` to `after`.
     pub(crate) fn move_deadline(
         &mut self,
         before: Option<UnixTime>,
@@ -169,12 +172,13 @@ impl Seg {
         self.note_deadline(after, len);
     }
 
-    /// Whether every item is past its deadline.
+    /// Returns whether every item in the segment has expired.
     pub(crate) fn is_expired(&self, now: UnixTime) -> bool {
         self.class != 0 && self.timeless == 0 && self.max_deadline <= now.0
     }
 
-    /// Of 256 parts of the segment, how many are past their deadlines, at most: what was written over or deleted counts.
+    /// Returns an upper estimate of the segment's expired share, in 256ths. Overwritten and deleted
+    /// items are included.
     pub(crate) fn expired_share(&self, now: UnixTime) -> u64 {
         if self.class == 0 || self.len == 0 {
             return 0;
@@ -182,14 +186,14 @@ impl Seg {
         if self.is_expired(now) {
             return 256;
         }
-        // Of the last step only the end of all is known.
+        // The last bucket is open-ended, so it counts only once `max_deadline` has passed.
         let passed = if self.max_deadline <= now.0 { STEPS } else { self.step_of(now) };
         let bytes: u64 = self.hist[..passed].iter().map(|&units| u64::from(units) * UNIT).sum();
         (bytes * 256 / u64::from(self.len)).min(256)
     }
 }
 
-/// The length of an item as the histogram counts it.
+/// Converts an item length to histogram units.
 fn units(len: usize) -> u16 {
     u16::try_from(len / ALIGN).unwrap_or(u16::MAX)
 }

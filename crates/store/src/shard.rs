@@ -1,7 +1,8 @@
-//! A shard: the part of a node's memory behind one lock.
+//! A shard: the part of a node's memory that one lock protects.
 //!
-//! Look-ups take `&self`, everything else `&mut self`; no call waits for anything. A call evacuates at
-//! most [`EVACUATIONS_MAX`] segments, and for a large value half as many again as it fills.
+//! Lookups take `&self` and all other operations take `&mut self`. No call blocks. A call evacuates
+//! at most [`EVACUATIONS_MAX`] segments, plus 1.5 times the number of segments that its large value
+//! fills.
 
 mod backup_memory;
 mod ops;
@@ -32,66 +33,69 @@ pub use backup_memory::Halves;
 use probe::fetch_lines;
 pub use probe::{Probe, Search};
 
-/// The most segments that one call evacuates, beside three for every two that a large value fills which it brings.
+/// Maximum number of segments that one call evacuates. A call that writes a large value may
+/// evacuate three more for every two that the value fills.
 pub const EVACUATIONS_MAX: u64 = 4;
-/// So many entries of a scan are on their way from memory at a time.
+/// Prefetch distance of a scan, in entries.
 const SCAN_AHEAD: usize = 16;
-/// Under so many segments a shard has only three classes of time to live.
+/// A shard with fewer segments than this uses only three TTL classes.
 const COARSE_SEGMENTS: u64 = 512;
-/// In so many last evacuations of a call for a small value everything that may go goes.
+/// Number of final evacuations of a small write that drop every evictable entry.
 const FORCED: u64 = 1;
 
-/// One shard of a node's memory.
+/// One shard of a node's storage engine.
 #[derive(Debug)]
 pub struct Shard {
     common: Common,
     spaces: Vec<Space>,
-    /// Namespaces without a space here whose entries may not be evicted, when there are some.
+    /// Namespaces with eviction disabled, recorded here while they have no storage in this shard.
     unevicted: Vec<NamespaceId>,
-    /// The space that the next tick begins with.
+    /// Index of the namespace that a tick processes first. Rotates with every tick.
     first_space: usize,
     prng: Prng,
 }
 
-/// Counts of a space or of one slot of it.
+/// Entry count and memory usage of a shard, a namespace or a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
-    /// Entries, expired ones that were not taken away yet included.
+    /// Number of entries, including expired ones that have not been reclaimed.
     pub entries: u64,
-    /// Bytes of their items in the log and of large values beside it; [`Shard::slot_stats`] leaves large values out. Those of
-    /// cleared entries count until a tick finds them.
+    /// Bytes of the items in the log and of their large values. [`Shard::slot_stats`] excludes
+    /// large values. Cleared entries count until a tick reclaims them.
     pub item_bytes: u64,
-    /// Bytes of their tables.
+    /// Bytes of the hash tables.
     pub table_bytes: u64,
-    /// All charged bytes; of a slot, items and table.
+    /// Total bytes charged. For a slot, the sum of its item and table bytes.
     pub held: u64,
 }
 
-/// What a tick did.
+/// The result of a tick.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tick {
-    /// Entries removed or moved.
+    /// Number of entries removed or moved.
     pub handled: u64,
-    /// Those of them that had been cleared and could have waited: their memory is not needed yet.
+    /// Number of those entries that belonged to cleared slots and could have waited, because their
+    /// memory is not needed yet.
     pub unneeded: u64,
-    /// Whether work is left, so that the next tick should come soon.
+    /// Whether work remains, in which case the next tick should run soon.
     pub more: bool,
-    /// Whether any of it cannot wait: the search for what has expired, or memory that is needed.
+    /// Whether the remaining work is urgent: an unfinished expiry sweep, or memory that is needed
+    /// now.
     pub is_urgent: bool,
 }
 
-/// A grant that was refused, and by whom.
+/// The limit that caused an allocation to fail.
 enum Want {
     Quota,
     Engine,
 }
 
 impl Shard {
-    /// Shard `idx` of an engine of this geometry, whose reserve is charged at once.
+    /// Creates shard `idx` of an engine with the given geometry and charges its spare buffers.
     ///
     /// # Panics
     ///
-    /// When the budget is used up before the shards are made.
+    /// Panics if the budget has no memory left for the spare buffers.
     #[must_use]
     pub fn new(idx: usize, geometry: Geometry, seed: HashSeed, budget: Arc<Budget>) -> Self {
         let roles = alloc::vec![Role::Primary; geometry.slots_per_shard()].into_boxed_slice();
@@ -119,14 +123,14 @@ impl Shard {
         Self { common, spaces: Vec::new(), unevicted: Vec::new(), first_space: 0, prng }
     }
 
-    /// Looks an entry up and counts the hit.
+    /// Looks up an entry and, on a hit, raises its access frequency.
     #[inline]
     #[must_use]
     pub fn lookup(&self, ns: NamespaceId, key: &[u8], at: KeyHash, now: UnixTime) -> Lookup<'_> {
         self.look(ns, key, at, now, |table, idx| table.bump(idx))
     }
 
-    /// Looks an entry up and leaves no trace.
+    /// Looks up an entry without changing its access frequency.
     #[must_use]
     pub fn peek(&self, ns: NamespaceId, key: &[u8], at: KeyHash, now: UnixTime) -> Lookup<'_> {
         self.look(ns, key, at, now, |_, _| ())
@@ -152,8 +156,10 @@ impl Shard {
         Lookup::Hit(entry)
     }
 
-    /// Visits the live entries of a slot from a fragment on, in order, until their keys and values have
-    /// `max_bytes`, but always whole groups of equal fragment. Returns the fragment to resume at.
+    /// Visits the unexpired entries of a slot in fragment order, starting at `from_fragment`.
+    ///
+    /// Stops once the keys and values total `max_bytes`, but never between entries with the same
+    /// fragment. Returns the fragment to resume at, or `None` at the end of the slot.
     #[expect(clippy::too_many_arguments, reason = "where, how much, and what for")]
     pub fn scan(
         &self,
@@ -186,13 +192,13 @@ impl Shard {
         }
     }
 
-    /// How many entries each of the shard's slots has, in their order; expired ones that have not been reclaimed yet count.
-    /// Nothing when the namespace has none here.
+    /// Iterates over the entry counts of the shard's slots in slot order, including expired entries
+    /// that have not been reclaimed. Yields nothing if the namespace has no storage in this shard.
     pub fn slot_lens(&self, ns: NamespaceId) -> impl Iterator<Item = usize> {
         self.space(ns).into_iter().flat_map(|space| space.tables.iter().map(Table::len))
     }
 
-    /// Removes all entries of a slot at once; their memory is found by later ticks.
+    /// Removes all entries of a slot atomically. Later ticks reclaim their memory.
     pub fn clear(&mut self, ns: NamespaceId, slot: Slot, log: &mut impl Log) {
         let table_idx = self.common.table_idx(slot);
         log.append(ns, slot, crate::entry::Change::Clear);
@@ -209,14 +215,18 @@ impl Shard {
         space.detached.push_back(Detached { table, at: self.common.born, from: 0 });
     }
 
-    /// Takes away what is expired or cleared, and what a lowered limit has no room for, and compacts what is mostly dead;
-    /// about `max_items` entries, or the segment or table that passes them, of all spaces together.
+    /// Performs background work: reclaims expired and cleared entries, compacts dead space and
+    /// evicts down to a lowered limit or quota.
+    ///
+    /// Processes about `max_items` entries across all namespaces. It may exceed that to finish a
+    /// segment or table.
     pub fn tick(&mut self, now: UnixTime, log: &mut impl Log, max_items: u64) -> Tick {
         self.common.begin_call();
         let count = self.spaces.len();
-        // Another space is first every time, so that none waits for ever.
+        // Rotate the starting namespace so that none is starved.
         self.first_space = (self.first_space + 1) % count.max(1);
-        // What there is too much of waits for nothing that only might be had.
+        // When a limit is exceeded, reserve half of the evacuations for eviction, which is certain
+        // to free memory.
         let is_over = self.is_over_limit() || self.spaces.iter().any(|space| self.is_over(space));
         let reclaimed = if is_over { EVACUATIONS_MAX / 2 } else { EVACUATIONS_MAX };
         let work = TickWork::new(&self.common, max_items, reclaimed);
@@ -231,15 +241,18 @@ impl Shard {
             tick.more |= !space.detached.is_empty();
             tick.is_urgent |= is_needed && !space.detached.is_empty();
             tick.is_urgent |= space.sweep(&mut self.common, log, now, work, &mut counted);
-            // Until all that was cleared is counted, it is not known which segments are the emptiest.
+            // Live byte counts are inaccurate until all cleared tables have been reclaimed, so
+            // compaction waits for that.
             if space.detached.is_empty() {
                 space.compact(&mut self.common, log, now, work);
             }
         }
-        // What became free since the last tick and was not written to is for all shards.
+        // Release buffers that were freed and not reused since the last tick, so that other shards
+        // can use the memory.
         while self.common.trim() {}
         while self.common.evacuations_left() > 0 && self.is_over_limit() {
-            // What was swept and compacted counts: what is left of the copies is judged, then all goes.
+            // Sweeping and compaction count toward the copy limit. Once it is reached, eviction is
+            // forced.
             let mode = if self.common.may_judge() { self.mode() } else { Mode::Force };
             if !self.evict_somewhere(None, now, log, mode) {
                 break;
@@ -260,17 +273,19 @@ impl Shard {
         }
     }
 
-    /// Whether more is used than entries of primary slots may use: the limit was lowered.
+    /// Returns whether usage exceeds the ceiling for primary slots, for example after the limit was
+    /// lowered.
     fn is_over_limit(&self) -> bool {
         self.common.budget.used() > self.common.budget.ceiling(BudgetClass::Common)
     }
 
-    /// Whether a space has more than its quota and can give it up.
+    /// Returns whether a namespace exceeds its quota and has eviction enabled.
     fn is_over(&self, space: &Space) -> bool {
         space.evicts && !space.is_within_quota(&self.common, 0)
     }
 
-    /// Evicts one segment and gives its memory to all shards. False when nothing could go.
+    /// Evicts one segment and releases its memory for use by any shard. Returns false if nothing
+    /// could be evicted.
     pub fn evict_one(&mut self, now: UnixTime, log: &mut impl Log) -> bool {
         self.common.begin_call();
         let evicted = self.evict_here(now, log);
@@ -278,7 +293,8 @@ impl Shard {
         evicted
     }
 
-    /// Evicts one segment and keeps its memory for this shard's next write.
+    /// Evicts one segment and keeps its buffer for this shard's next write. Returns false if
+    /// nothing could be evicted.
     pub fn make_room(&mut self, now: UnixTime, log: &mut impl Log) -> bool {
         self.common.begin_call();
         self.evict_here(now, log)
@@ -288,12 +304,13 @@ impl Shard {
         self.evict_somewhere(None, now, log, self.mode())
     }
 
-    /// How the next evacuation judges: without its reserve it has nowhere to copy to.
+    /// Returns the mode for the next evacuation. Without a full set of spare buffers it has nowhere
+    /// to copy to, so eviction is forced.
     fn mode(&self) -> Mode {
         if self.common.pool.len() < RESERVE { Mode::Force } else { Mode::Judge }
     }
 
-    /// Sets the role of a slot; nothing moves now.
+    /// Sets the role of a slot. Its entries change queues only during later evacuations.
     pub fn set_role(&mut self, slot: Slot, role: Role) {
         let table_idx = self.common.table_idx(slot);
         let before = core::mem::replace(&mut self.common.roles[table_idx], role);
@@ -309,20 +326,23 @@ impl Shard {
         }
     }
 
-    /// The role of a slot.
+    /// Returns this node's role for `slot`.
     #[must_use]
     pub fn role(&self, slot: Slot) -> Role {
         self.common.role(slot)
     }
 
-    /// Bounds the memory of a namespace in this shard, in bytes (entries of backup slots do not count), and says
-    /// whether its entries may be evicted. Whether it is within its quota now: an evicted namespace that is not gives
-    /// up some segments with every call. Without a quota nothing is made for a namespace that has no entries here, and
-    /// nothing can fail.
+    /// Sets a namespace's quota in this shard, in bytes, and whether its entries may be evicted.
+    /// Entries of backup slots do not count toward the quota.
+    ///
+    /// Returns false if the namespace still has to evict to meet its quota. Each call evicts a few
+    /// segments. If there is no quota and the namespace has no storage in this shard, the call
+    /// allocates none and cannot fail.
     ///
     /// # Errors
     ///
-    /// [`UpdateError`]: there is no room for the namespace's tables, or there are too many namespaces.
+    /// Returns an [`UpdateError`] if there is no memory for the namespace's tables or there are too
+    /// many namespaces.
     pub fn configure(
         &mut self,
         ns: NamespaceId,
@@ -348,8 +368,10 @@ impl Shard {
         Ok(!evicts || self.shed(idx, now, log))
     }
 
-    /// Evacuates one segment before it is needed, so that a write that opens a segment finds one and nothing has to be
-    /// dropped for want of time; from when the open segment is half full.
+    /// Evacuates one segment ahead of need, once the open segment is half full.
+    ///
+    /// The write that opens the next segment then finds a free buffer and does not hit its work
+    /// limit, which would force it to drop useful entries.
     fn evict_ahead(
         &mut self,
         ns: NamespaceId,
@@ -367,7 +389,7 @@ impl Shard {
         if (space.segs[open].len as usize) * 2 < common.geometry.seg_len {
             return;
         }
-        // After a large value's pages there may be nothing left of what the call may do.
+        // Allocating a large value's pages may have used up the call's work limit.
         if common.evacuations_left() <= FORCED || !common.may_judge() {
             return;
         }
@@ -382,8 +404,8 @@ impl Shard {
         self.evict_somewhere(is_over.then_some(idx), now, log, self.mode());
     }
 
-    /// Evicts from a space that is over its quota, for as long as the call may; true when it is within, or can give
-    /// nothing.
+    /// Evicts from a namespace that exceeds its quota. Returns true if it meets the quota or has
+    /// nothing to evict, and false if the call reached its work limit first.
     fn shed(&mut self, idx: usize, now: UnixTime, log: &mut dyn Log) -> bool {
         while !self.spaces[idx].is_within_quota(&self.common, 0) {
             if self.common.evacuations_left() == 0 {
@@ -397,7 +419,8 @@ impl Shard {
         true
     }
 
-    /// Drops everything of a namespace; nothing is appended to a log. True if there was anything.
+    /// Drops all data of a namespace without logging any change. Returns true if the namespace had
+    /// storage in this shard.
     pub fn drop_space(&mut self, ns: NamespaceId) -> bool {
         self.unevicted.retain(|&other| other != ns);
         let Some(at) = self.spaces.iter().position(|space| space.ns == ns) else { return false };
@@ -406,18 +429,19 @@ impl Shard {
         true
     }
 
-    /// What the shard has done since it was made.
+    /// Returns the shard's cumulative work counters.
     #[must_use]
     pub fn work(&self) -> Work {
         self.common.work
     }
 
-    /// The namespaces that have a space here.
+    /// Iterates over the namespaces that have storage in this shard.
     pub fn namespaces(&self) -> impl Iterator<Item = NamespaceId> {
         self.spaces.iter().map(|space| space.ns)
     }
 
-    /// Counts of all namespaces; `held` is all that the shard was charged.
+    /// Returns statistics summed over all namespaces. The charged bytes also include pooled
+    /// buffers.
     #[must_use]
     pub fn stats(&self) -> Stats {
         let sum = |of: fn(&Stats) -> u64| self.spaces.iter().map(|space| of(&space.stats())).sum();
@@ -429,19 +453,19 @@ impl Shard {
         }
     }
 
-    /// Counts of one namespace; O(slots of the shard).
+    /// Returns the statistics of one namespace. O(slots per shard).
     #[must_use]
     pub fn space_stats(&self, ns: NamespaceId) -> Stats {
         self.space(ns).map_or_else(Stats::default, Space::stats)
     }
 
-    /// The entries of one namespace that have a deadline; O(1).
+    /// Returns the TTL statistics of one namespace. O(1).
     #[must_use]
     pub fn expiring(&self, ns: NamespaceId) -> Expiring {
         self.space(ns).map_or_else(Expiring::default, |space| space.expiring)
     }
 
-    /// Counts of one slot in one namespace; O(parts of its table).
+    /// Returns the statistics of one slot in one namespace. O(parts of the slot's table).
     #[must_use]
     pub fn slot_stats(&self, ns: NamespaceId, slot: Slot) -> Stats {
         let table = self.space(ns).map(|space| &space.tables[self.common.table_idx(slot)]);
@@ -453,7 +477,7 @@ impl Shard {
         })
     }
 
-    /// Asserts what the modules of this crate promise about their structures; O(entries).
+    /// Asserts the invariants of all of the shard's data structures. O(entries).
     pub fn check_invariants(&self) {
         for space in &self.spaces {
             space.check_invariants();
@@ -468,7 +492,8 @@ impl Shard {
         self.spaces.iter().find(|space| space.ns == ns)
     }
 
-    /// The index of the space of `ns`, made if there is none; `None` when memory is missing.
+    /// Returns the index of the store for `ns`, creating the store if necessary. Returns `None` if
+    /// it cannot be allocated.
     fn space_idx(&mut self, ns: NamespaceId, purse: BudgetClass) -> Option<usize> {
         if let Some(at) = self.spaces.iter().position(|space| space.ns == ns) {
             return Some(at);
@@ -489,7 +514,8 @@ impl Shard {
         Some(self.spaces.len() - 1)
     }
 
-    /// Fails when a space of `ns` would be one too many, or its directory would take what entries need.
+    /// Fails if creating a store for `ns` would exceed the namespace limit or the memory allowed
+    /// for directories.
     fn check_spaces(&self, ns: NamespaceId) -> Result<(), UpdateError> {
         if self.space(ns).is_some() {
             return Ok(());
@@ -504,15 +530,19 @@ impl Shard {
         Ok(())
     }
 
-    /// What a write fails with when nothing can be evicted anywhere.
+    /// Returns the error for a write that fails because no shard can evict anything.
     #[must_use]
     pub fn full(&self) -> UpdateError {
         let retry = self.common.budget.in_flight() > 0 || self.spaces.iter().any(|s| s.evicts);
         UpdateError::Full { retry }
     }
 
-    /// Evicts until `attempt` succeeds, for as long as the call may, less `kept` evacuations for what it does next; the
-    /// last `forced` of them judge nothing. What this shard cannot give is asked of the others.
+    /// Retries `attempt`, evicting between attempts, until it succeeds or the call reaches its work
+    /// limit.
+    ///
+    /// Leaves `kept` evacuations for later steps of the call. The last `forced` evacuations drop
+    /// every evictable entry. If this shard cannot free enough, the error names another shard to
+    /// evict from.
     fn with_room<T>(
         &mut self,
         now: UnixTime,
@@ -548,7 +578,8 @@ impl Shard {
             if left > 0 && self.evict_somewhere(only, now, log, mode) {
                 continue;
             }
-            // An evacuation that judged and found no room for a copy is followed by one that copies nothing.
+            // A policy evacuation that ran out of memory for copies is followed by a forced one,
+            // which copies nothing.
             if mode != Mode::Force && self.common.work.evacuations > before {
                 continue;
             }
@@ -560,9 +591,11 @@ impl Shard {
         }
     }
 
-    /// Evicts one segment of the space at `only`, else of the one that holds most of those that can give one; several are
-    /// tried while the call may evacuate. All spaces of a shard have the same fair share, so who holds most is farthest
-    /// beyond it.
+    /// Evicts one segment from the namespace at index `only`, or else from the largest namespace
+    /// that can free one.
+    ///
+    /// Tries namespaces in descending order of size while the work limit allows. All namespaces of
+    /// a shard have the same fair share, so the largest exceeds it the most.
     fn evict_somewhere(
         &mut self,
         only: Option<usize>,
@@ -576,7 +609,7 @@ impl Shard {
         let mut tried = 0u64;
         loop {
             let able = self.spaces.iter().enumerate();
-            // One with eviction off can still be compacted.
+            // Namespaces with eviction disabled are included, because they can still be compacted.
             let able = able.filter(|(idx, _)| tried >> idx & 1 == 0);
             let Some((idx, _)) = able.max_by_key(|(_, space)| space.held) else { return false };
             if self.spaces[idx].evict_segment(&mut self.common, log, now, mode) {
@@ -589,13 +622,13 @@ impl Shard {
         }
     }
 
-    /// The shard that holds most beside this one.
+    /// Returns the shard, other than this one, that holds the most memory.
     fn fullest_other(&self) -> Option<usize> {
         let others = (0..self.common.geometry.shards).filter(|&idx| idx != self.common.idx);
         others.max_by_key(|&idx| self.common.budget.held(idx))
     }
 
-    /// The fullest of four shards drawn at random, if it holds more than this one.
+    /// Samples four random shards and returns the fullest, if it holds more memory than this one.
     fn fullest_of_four(&mut self) -> Option<usize> {
         let shards = u64::try_from(self.common.geometry.shards).unwrap_or(1);
         let mut best = self.common.idx;

@@ -1,17 +1,23 @@
-//! The table of one slot: 8-byte words in the order of their fragments.
+//! The hash table of one slot: an array of 8-byte entries sorted by hash fragment.
 //!
-//! Robin-hood order without wrap-around: a word stands at its home or right of it, and all words are
-//! sorted by fragment, so that the order of a scan is the order of the array whatever its capacity
-//! (Celis, "Robin Hood Hashing", 1986; Amble and Knuth, "Ordered hash tables", 1974). Up to
-//! 8 words the array is dense and every home is 0.
+//! The table uses Robin Hood ordering without wraparound. An entry is at or after its home
+//! position, and all entries are sorted by fragment, so scan order equals array order at any
+//! capacity (Celis, "Robin Hood Hashing", 1986; Amble and Knuth, "Ordered hash tables", 1974). Up
+//! to a capacity of 8, the array is dense and every home position is 0.
 //!
-//! A table over 32 K words is split into parts by the leading bits of the fragments, each part when it is full (extendible
-//! hashing: Fagin and others, TODS 1979), so that no rebuild moves more than that and the order stays.
+//! A table that outgrows 32 K positions is split into parts by the leading fragment bits. Each part
+//! splits independently when it is full (extendible hashing: Fagin et al., TODS 1979). This
+//! preserves the order and bounds the number of entries that one rebuild moves.
 //!
-//! Word: fragment 26 bits, freq 2, segment 20, offset / 4 in 16; 0 is empty (segments start at 1).
+//! Entry layout: 26 bits of fragment, 2 of frequency, 20 of segment id and 16 of offset / 4. Zero
+//! means empty, because segment ids start at 1.
 //!
-//! Invariants: fragments never descend; no word stands left of its home; between a word and its home
-//! there is no empty place; `len` words are not empty.
+//! Invariants:
+//!
+//! - Fragments never decrease.
+//! - No entry is before its home position.
+//! - No position between an entry and its home is empty.
+//! - Exactly `len` positions are occupied.
 
 mod part;
 
@@ -25,10 +31,11 @@ use part::{PART_LEN_MAX, Part};
 
 const FREQ_SHIFT: u32 = 36;
 const LOCATION_MASK: u64 = (1 << FREQ_SHIFT) - 1;
-/// The greatest frequency.
+/// Maximum access frequency that a table entry can record.
 pub(crate) const FREQ_MAX: u8 = 3;
 
-/// Where an item is, and how it is found: one entry of a table.
+/// One 64-bit entry of a table: a key's hash fragment, its access frequency and its item's
+/// location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TableEntry(pub(crate) u64);
 
@@ -59,19 +66,19 @@ impl TableEntry {
         Location(self.0 & LOCATION_MASK)
     }
 
-    /// The word with one hit more.
+    /// Returns the entry with its frequency incremented, saturating at the maximum.
     #[inline]
     pub(crate) fn hit(self) -> Self {
         if self.freq() == FREQ_MAX { self } else { Self(self.0 + (1 << FREQ_SHIFT)) }
     }
 }
 
-/// The address of an item: a segment and an offset in it.
+/// The address of an item: a segment id and an offset within that segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Location(u64);
 
 impl Location {
-    /// Nowhere.
+    /// The null location, which refers to no item.
     pub(crate) const NONE: Self = Self(0);
 
     pub(crate) fn new(seg: u32, offset: usize) -> Self {
@@ -92,41 +99,45 @@ impl Location {
     }
 }
 
-/// The words of one slot in one space.
+/// The hash table of one slot in one namespace.
 #[derive(Debug)]
 pub(crate) struct Table {
     parts: Parts,
-    /// The item bytes of the slot, for its statistics.
+    /// Total bytes of the slot's items, for statistics.
     pub(crate) item_bytes: u64,
 }
 
 const _: () = assert!(size_of::<Table>() == 32, "a row of the directory for every slot");
 
-/// Nearly every table is one part; the split ones are elsewhere, so that a row of the directory stays 32 bytes.
+/// The storage of a table. Nearly all tables have a single part. Split tables are boxed so that
+/// `Table` stays 32 bytes.
 #[derive(Debug)]
 enum Parts {
     One(Part),
     Many(Box<Split>),
 }
 
-/// The parts of a large table.
+/// The parts and directory of a table that has been split.
 #[derive(Debug)]
 struct Split {
     parts: Vec<Part>,
-    /// By the leading `bits` bits of a fragment, the part that it is in. A part of less depth has several rows.
+    /// Maps the leading `bits` bits of a fragment to a part number. A part with a smaller depth
+    /// occupies several consecutive rows.
     directory: Vec<u16>,
     bits: u32,
     len: usize,
 }
 
-/// The index of a word: its place, and above it the number of its part.
+/// Number of low bits of an entry's index that hold its position. The higher bits hold the part
+/// number.
 const PLACE_BITS: u32 = 20;
 const PLACE_MASK: usize = (1 << PLACE_BITS) - 1;
-/// The most words that room is made for ahead: as many as there are fragments.
+/// Maximum number of entries that a table is presized for, equal to the number of distinct
+/// fragments.
 const RESERVED_MAX: u64 = 1 << FRAGMENT_BITS;
-/// A split table of fewer words becomes one part again.
+/// A split table with fewer entries than this is merged into a single part.
 const MERGE_LEN: usize = 4096;
-/// Bytes charged for a split table beside its parts' arrays: the most that its lists take.
+/// Returns an upper bound on the bytes of a split table's metadata, excluding the parts' arrays.
 fn split_charge(parts: usize, rows: usize) -> u64 {
     let bytes = size_of::<Split>() + 2 * parts * size_of::<Part>() + 2 * rows * size_of::<u16>();
     u64::try_from(bytes).unwrap_or(u64::MAX)
@@ -145,14 +156,14 @@ impl Split {
         usize::from(self.directory[row as usize])
     }
 
-    /// The part of a fragment, and what the indexes of its words begin with.
+    /// Returns the base index and the part that covers `fragment`.
     #[cold]
     fn part(&self, fragment: u32) -> (usize, &Part) {
         let number = self.number(fragment);
         (number << PLACE_BITS, &self.parts[number])
     }
 
-    /// The part of a word's index, and its place there.
+    /// Resolves an entry's index to its part and its position in that part.
     #[cold]
     fn at(&self, idx: usize) -> (&Part, usize) {
         (&self.parts[idx >> PLACE_BITS], idx & PLACE_MASK)
@@ -167,7 +178,7 @@ impl Split {
         split_charge(self.parts.len(), self.directory.len())
     }
 
-    /// The numbers of the parts in the order of their fragments, from that of `from` on.
+    /// Iterates over the part numbers in fragment order, starting at the part that covers `from`.
     fn numbers(&self, from: u32) -> impl Iterator<Item = usize> {
         let first = (from >> (FRAGMENT_BITS - self.bits)) as usize;
         let mut last = None;
@@ -176,7 +187,7 @@ impl Split {
         })
     }
 
-    /// Splits the part of `fragment` in two, which were built.
+    /// Replaces the part that covers `fragment` with its two halves, `low` and `high`.
     fn split(&mut self, fragment: u32, low: Part, high: Part) {
         if low.depth() > self.bits {
             self.directory = self.directory.iter().flat_map(|&number| [number, number]).collect();
@@ -194,7 +205,7 @@ impl Split {
 }
 
 impl Table {
-    /// The number of words.
+    /// Returns the number of entries.
     #[inline]
     pub(crate) fn len(&self) -> usize {
         match &self.parts {
@@ -203,7 +214,7 @@ impl Table {
         }
     }
 
-    /// The bytes charged for it; O(parts).
+    /// Returns the bytes charged for the table. O(parts).
     pub(crate) fn charge(&self) -> u64 {
         match &self.parts {
             Parts::One(part) => part.charge(),
@@ -231,7 +242,7 @@ impl Table {
         }
     }
 
-    /// The part of a word's index, and its place there.
+    /// Resolves an entry's index to its part and its position in that part.
     #[inline]
     fn at(&mut self, idx: usize) -> (&mut Part, usize) {
         match &mut self.parts {
@@ -240,14 +251,14 @@ impl Table {
         }
     }
 
-    /// The words from where `fragment` is looked up first.
+    /// Returns the entries starting at the home position of `fragment`.
     #[inline(always)]
     pub(crate) fn run(&self, fragment: u32) -> Run<'_> {
         let (base, part) = self.part(fragment);
         part.run(fragment, base)
     }
 
-    /// The first word of this fragment, or `None`, and its index.
+    /// Returns the index and value of the first entry that has `fragment` and satisfies `matches`.
     #[inline]
     pub(crate) fn find(
         &self,
@@ -257,7 +268,7 @@ impl Table {
         self.run(fragment).find(fragment, matches)
     }
 
-    /// The word at `idx`, if there is one of this fragment.
+    /// Returns the entry at `idx` if there is one and it has the given fragment.
     #[inline]
     pub(crate) fn word(&self, idx: usize, fragment: u32) -> Option<TableEntry> {
         match &self.parts {
@@ -267,7 +278,8 @@ impl Table {
         .filter(|word| word.0 != 0 && word.fragment() == fragment)
     }
 
-    /// Counts a hit on the word at `idx`; the word is not written when it has them all.
+    /// Increments the frequency of the entry at `idx`. Skips the write if the frequency is at its
+    /// maximum.
     #[inline]
     pub(crate) fn bump(&self, idx: usize) {
         match &self.parts {
@@ -279,24 +291,25 @@ impl Table {
         }
     }
 
-    /// Replaces the word at `idx` by one of the same fragment.
+    /// Replaces the entry at `idx` with one that has the same fragment.
     #[inline]
     pub(crate) fn set(&mut self, idx: usize, word: TableEntry) {
         let (part, place) = self.at(idx);
         part.set(place, word);
     }
 
-    /// How many words move when the part of `fragment` is enlarged.
+    /// Returns the number of entries that move if the part covering `fragment` grows.
     pub(crate) fn growth(&self, fragment: u32) -> u64 {
         u64::from(self.part(fragment).1.len())
     }
 
-    /// Whether one more word of `fragment` can be inserted as the table is.
+    /// Returns whether an entry with `fragment` can be inserted without growing the table.
     pub(crate) fn has_room(&self, fragment: u32) -> bool {
         self.part(fragment).1.has_room(fragment)
     }
 
-    /// Inserts `word`, behind those of equal fragment. False when there is no room.
+    /// Inserts an entry after any others with the same fragment. Returns false if there is no
+    /// capacity.
     pub(crate) fn insert(&mut self, word: TableEntry) -> bool {
         let is_in = self.part_mut(word.fragment()).insert(word);
         if let Parts::Many(split) = &mut self.parts {
@@ -305,7 +318,7 @@ impl Table {
         is_in
     }
 
-    /// Removes the word at `idx`.
+    /// Removes the entry at `idx`.
     pub(crate) fn remove(&mut self, idx: usize) {
         let (part, place) = self.at(idx);
         part.remove(place);
@@ -314,7 +327,7 @@ impl Table {
         }
     }
 
-    /// The plan of a larger table that has room for one more word of `fragment`.
+    /// Plans a growth or split that adds capacity for one more entry with `fragment`.
     pub(crate) fn plan_growth(&self, fragment: u32) -> Plan {
         let (_, part) = self.part(fragment);
         if let Some(plan) = part.plan_growth(fragment) {
@@ -323,7 +336,8 @@ impl Table {
         self.plan_split(fragment)
     }
 
-    /// The next step towards the size that the part of `fragment` has in a table of `len` words; `None`: it has it.
+    /// Plans the next step in presizing the part covering `fragment` for a table of `len` entries.
+    /// Returns `None` if the part is large enough.
     pub(crate) fn plan_reserve(&self, fragment: u32, len: u64) -> Option<Plan> {
         let (_, part) = self.part(fragment);
         match u32::try_from(len.min(RESERVED_MAX) >> part.depth()) {
@@ -350,7 +364,8 @@ impl Table {
         Plan { fragment, charge, shape: Shape::Split(plans) }
     }
 
-    /// At least so many places a plan to shrink has, if there is one; O(1), where the plan walks all words.
+    /// Returns a lower bound on the positions after shrinking, or `None` if the table would not
+    /// shrink. This is O(1), whereas building the plan visits every entry.
     pub(crate) fn shrunk_len(&self, fragment: u32) -> Option<usize> {
         match &self.parts {
             Parts::Many(split) if split.len < MERGE_LEN => Some(split.len),
@@ -358,7 +373,8 @@ impl Table {
         }
     }
 
-    /// The plan of a smaller table, if the part of `fragment` is less than half full, or all parts together are few words.
+    /// Plans to shrink the part covering `fragment` if it is oversized, or to merge all parts if
+    /// few entries remain.
     pub(crate) fn plan_shrinking(&self, fragment: u32) -> Option<Plan> {
         if let Parts::Many(split) = &self.parts
             && split.len < MERGE_LEN
@@ -371,7 +387,8 @@ impl Table {
         Some(Plan { fragment, charge: plan.charge(), shape: Shape::Part(plan) })
     }
 
-    /// Moves words as planned: how many, and the bytes that need be charged no longer. No item is touched.
+    /// Executes `plan` without reading any item. Returns the number of entries moved and the bytes
+    /// that the caller should release.
     pub(crate) fn rebuild(&mut self, plan: Plan) -> (usize, u64) {
         let before = self.charge();
         let moved = match plan.shape {
@@ -387,7 +404,7 @@ impl Table {
                 words.len()
             }
         };
-        // What was charged for the plan, beyond what the table is charged now.
+        // The old table and the plan were both charged. Release the excess over the new size.
         let freed = (before + plan.charge).saturating_sub(self.charge());
         (moved, freed)
     }
@@ -414,14 +431,14 @@ impl Table {
         words.len()
     }
 
-    /// The words from fragment `from` on, in order.
+    /// Iterates over the entries in fragment order, starting at fragment `from`.
     pub(crate) fn iter(&self, from: u32) -> impl Iterator<Item = TableEntry> {
         let (one, many) = match &self.parts {
             Parts::One(part) => (Some(part.iter(from)), None),
             Parts::Many(split) => (None, Some(split)),
         };
         let many = many.into_iter().flat_map(move |split| {
-            // Behind the first part all fragments are greater than `from`.
+            // All fragments in later parts are greater than `from`.
             split.numbers(from).enumerate().flat_map(move |(idx, number)| {
                 split.parts[number].iter(if idx == 0 { from } else { 0 })
             })
@@ -451,10 +468,10 @@ impl Table {
     }
 }
 
-/// How a table is to be rebuilt.
+/// A planned resize, split or merge of a table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
-    /// In the part of this fragment.
+    /// A fragment in the part to rebuild.
     fragment: u32,
     charge: u64,
     shape: Shape,
@@ -468,7 +485,7 @@ enum Shape {
 }
 
 impl Plan {
-    /// How many places the words move to, at most.
+    /// Returns the number of positions in the new arrays, an upper bound on the entries that move.
     pub(crate) fn words(self) -> usize {
         match self.shape {
             Shape::Part(plan) | Shape::Merge(plan) => plan.words(),
@@ -476,7 +493,7 @@ impl Plan {
         }
     }
 
-    /// The bytes that have to be charged before it is done, while what it replaces is still there.
+    /// Returns the bytes to charge before the rebuild, during which the old arrays still exist.
     pub(crate) fn charge(self) -> u64 {
         self.charge
     }

@@ -1,4 +1,4 @@
-//! The engine against naive twins, with every invariant checked.
+//! Tests of the engine against a reference model, with invariant checks.
 
 mod bounds;
 mod faults;
@@ -39,7 +39,7 @@ struct Entry {
     version: Version,
 }
 
-/// The twin: whatever the log says happened has happened.
+/// A reference model that applies every logged change to a plain map.
 #[derive(Default)]
 struct Twin {
     entries: BTreeMap<Vec<u8>, Entry>,
@@ -77,7 +77,7 @@ impl Log for Twin {
     }
 }
 
-/// A put of bytes that have nothing else but perhaps a deadline.
+/// Builds a put of a plain value with an optional hard deadline.
 fn plain(value: &[u8], hard: Option<UnixTime>) -> Put<'_> {
     Put {
         value: Value::Bytes(value),
@@ -142,7 +142,7 @@ impl Bench {
         self.update(key, Decision::Put(plain(value, hard)))
     }
 
-    /// The steps of a look-up but the last.
+    /// Runs all stages of a staged lookup except the last.
     fn probe(&self, at: KeyHash) -> Probe {
         let (mut probe, search) = self.shard.search(NS, at);
         if let Some(mut search) = search {
@@ -152,7 +152,7 @@ impl Bench {
         probe
     }
 
-    /// A look-up in steps is a look-up.
+    /// Asserts that a staged lookup returns the same result as a direct one.
     fn check_steps(&self, key: &str) {
         let at = self.seed.key(key.as_bytes());
         let probe = self.probe(at);
@@ -312,7 +312,7 @@ fn the_text_of_a_content_type_stays_with_its_entry_wherever_that_goes() {
             content_type: ContentType::Text(text.as_bytes()),
         };
         bench.update(&key(n), Decision::Put(put)).expect("others are evicted");
-        // Some are written anew, for there was no room for a deadline.
+        // Adding a deadline rewrites the item, because its header has no field for one.
         if n % 3 == 0 {
             bench.update(&key(n), Decision::Touch(deadlines)).expect("there is room");
         }
@@ -393,12 +393,12 @@ fn full_engine_refuses_when_the_log_keeps_everything() {
     bench.put("after", b"value", None).expect("room can be made again");
 }
 
-/// Several shards of one engine, whose room is made as a node makes it.
+/// An engine with several shards that evicts across them as a node does.
 struct Many {
     shards: Vec<Shard>,
     seed: HashSeed,
     budget: alloc::sync::Arc<Budget>,
-    /// Stamps only.
+    /// A log that only assigns versions.
     log: Stamps,
 }
 
@@ -426,7 +426,7 @@ impl Many {
         Self { shards: (0..geometry.shards).map(shard).collect(), seed, budget, log: Stamps(0) }
     }
 
-    /// Repeats `attempt` on a shard while others have to make room first; how often they had to.
+    /// Retries `attempt` on shard `idx`, evicting from other shards whenever it requests that.
     fn with_room<T>(
         &mut self,
         idx: usize,
@@ -472,7 +472,7 @@ fn small_writes_find_room_beside_values_that_are_being_received() {
     for n in 0..100_000 {
         many.put(&key(n), &[1; 400]).expect("there is room");
     }
-    // All that may be received at a time, all of it charged through one shard.
+    // Use up the whole allowance for incoming values through a single shard.
     let writer = many
         .with_room(0, |shard, log| shard.begin_large(NS, (4_100_000, Coming::InParts), START, log));
     let writer = writer.expect("there is room");
@@ -526,7 +526,7 @@ fn a_slot_of_many_entries_is_rebuilt_in_bounded_steps() {
     let slot = Slot::of_key(b"{t}");
     let kept = bench.shard.slot_stats(NS, slot).entries;
     assert!(kept > 70_000, "{kept} entries");
-    // In order and once each, whatever the parts are.
+    // A scan returns each entry once and in order, however the table is split.
     let (mut from, mut seen, mut before) = (Some(0), 0, 0);
     while let Some(at) = from {
         from = bench.shard.scan(NS, slot, at, 3000, bench.now, |entry| {
@@ -562,7 +562,7 @@ fn tables_of_entries_that_are_gone_take_no_memory() {
     for round in 0..3 {
         let until = bench.now.after(core::time::Duration::from_secs(10));
         for n in 0..5000 {
-            // All of one slot, another one every time.
+            // Each round writes to a single, different slot.
             bench.put(&format!("{{{round}}}{n}"), b"value", Some(until)).expect("there is room");
         }
         bench.now = until;
@@ -608,7 +608,7 @@ fn a_pass_over_the_segments_ends_however_many_there_are() {
     let mut bench = Bench::of(16 << 20);
     let until = bench.now.after(core::time::Duration::from_secs(3600));
     let mut names = (0..).map(key);
-    // A tick looks at 256 of them.
+    // One tick examines 256 segments.
     for (segments, ticks) in [(255, 1), (256, 1), (257, 2), (512, 2)] {
         while bench.shard.segments() < segments {
             let name = names.next().expect("there are many");
@@ -643,7 +643,7 @@ fn dead_space_is_given_back_while_there_is_room() {
     }
     let fresh = bench.budget.used();
     for n in (0..10_000).step_by(2) {
-        // Longer than what is there, so that it is written elsewhere, and half of every segment is dead.
+        // The longer value cannot be written in place, so half of every segment becomes dead.
         bench.put(&key(n), &[2; 104], None).expect("there is room");
     }
     let before = bench.shard.work().evacuations;

@@ -1,20 +1,22 @@
-//! How many entries of a space have a deadline, and when that is on the mean.
+//! Tracks how many of a namespace's entries have a deadline, and their mean TTL.
 
 use ringhold_types::time::{Duration, UnixTime};
 
-/// Entries with a deadline.
+/// Statistics of the entries that have a deadline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Expiring {
-    /// How many there are, expired ones that were not taken away yet included.
+    /// Number of such entries, including expired ones that have not been reclaimed.
     pub count: u64,
-    /// Their deadlines together, in milliseconds since 1970.
+    /// Sum of their deadlines, in Unix milliseconds.
     sum_ms: u128,
-    /// Whether single slots were cleared, whose entries are not looked at for that: of the rest it is an estimate then.
+    /// Whether the statistics are estimates. Clearing a slot scales them down instead of reading
+    /// the slot's entries.
     pub(crate) is_estimated: bool,
 }
 
 impl Expiring {
-    /// Notes that the deadline of an entry was `before` and is `after`; a new entry had none, and one that is gone has none.
+    /// Records that an entry's deadline changed from `before` to `after`. Pass `None` as `before`
+    /// for an insert and as `after` for a removal.
     pub(crate) fn change(&mut self, before: Option<UnixTime>, after: Option<UnixTime>) {
         if let Some(UnixTime(before)) = before {
             self.count = self.count.saturating_sub(1);
@@ -26,7 +28,7 @@ impl Expiring {
         }
     }
 
-    /// What is left when `part` of `all` entries are, whichever they are.
+    /// Estimates the statistics of an arbitrary subset of `part` out of `all` entries.
     #[must_use]
     pub fn part(self, part: u64, all: u64) -> Self {
         if part == all {
@@ -39,7 +41,7 @@ impl Expiring {
         Self { count, sum_ms, is_estimated: part > 0 }
     }
 
-    /// These and others.
+    /// Combines the statistics of two disjoint sets of entries.
     #[must_use]
     pub fn and(self, other: Self) -> Self {
         Self {
@@ -49,7 +51,7 @@ impl Expiring {
         }
     }
 
-    /// What is left to them at `now` on the mean; zero when there are none.
+    /// Returns the mean remaining TTL at `now`, or zero if no entry has a deadline.
     #[must_use]
     pub fn ttl_mean(self, now: UnixTime) -> Duration {
         let mean = self.sum_ms.checked_div(u128::from(self.count)).unwrap_or(0);

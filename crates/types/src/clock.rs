@@ -1,39 +1,44 @@
-//! The clock of a node, made of the two that its machine has.
+//! A node's clock, derived from the system's boot-time clock and wall clock.
 //!
-//! Durations are the boot time's, which runs on while the machine is suspended. The wall time that deadlines are compared
-//! with starts at the machine's and follows it by slewing, at most [`SLEW_PER_MILLE`] per mille: a wall clock that is set
-//! back never makes a dead entry live again, and one that jumps ahead never kills a working set at once.
+//! Durations use the boot-time clock, which keeps running while the machine is suspended. The wall
+//! time used for deadlines starts at the system's wall time and follows it by slewing, at a rate of
+//! at most [`SLEW_PER_MILLE`] per mille. Setting the system clock back therefore never revives an
+//! expired entry, and setting it forward never expires the whole working set at once.
 //!
-//! Left out: reading the machine's clocks, which is the edge's, or the simulator's.
+//! This module does not read the system clocks. The I/O layer or the simulator supplies the
+//! readings.
 
 use crate::time::{Instant, Now};
 
-/// How fast the node's wall time approaches the machine's, in thousandths of the time that passes.
+/// Maximum rate at which the node's wall time converges on the system's, in thousandths of the
+/// elapsed time.
 pub const SLEW_PER_MILLE: u64 = 10;
 
-/// When the machine's clocks have passed by so much apart from each other, one of them has stood still or was set, in nanoseconds.
+/// Divergence of the two system clocks between readings, in nanoseconds, above which one of them is
+/// assumed to have been paused or set.
 pub const JUMP_NANOS: u64 = 50_000_000;
 
-/// A clock whose wall time never steps.
+/// A clock whose wall time never jumps.
 #[derive(Clone, Debug)]
 pub struct NodeClock {
-    /// The last reading of the boot time, in nanoseconds.
+    /// The last reading of the boot-time clock, in nanoseconds.
     boot_nanos: u64,
-    /// The wall time at that reading, in nanoseconds since 1970.
+    /// The node's slewed wall time at the last reading, in Unix nanoseconds.
     unix_nanos: u64,
-    /// What the machine's wall clock showed then.
+    /// The system's wall time at the last reading, in Unix nanoseconds.
     wall_nanos: u64,
     has_jumped: bool,
 }
 
 impl NodeClock {
-    /// A clock that begins with the machine's wall time.
+    /// Creates a clock that starts at the system's wall time.
     #[must_use]
     pub fn new(boot_nanos: u64, wall_nanos: u64) -> Self {
         Self { boot_nanos, unix_nanos: wall_nanos, wall_nanos, has_jumped: false }
     }
 
-    /// The time when the machine's clocks show these; both in nanoseconds, the wall clock's since 1970.
+    /// Advances the clock to the given system readings and returns the node's time. Both readings
+    /// are in nanoseconds, and `wall_nanos` is Unix time.
     pub fn read(&mut self, boot_nanos: u64, wall_nanos: u64) -> Now {
         let passed = boot_nanos.saturating_sub(self.boot_nanos);
         self.boot_nanos = self.boot_nanos.max(boot_nanos);
@@ -44,14 +49,17 @@ impl NodeClock {
         Now { instant: Instant(boot_nanos), unix_micros: self.unix_nanos / 1000 }
     }
 
-    /// Whether the machine's clocks have parted since this was asked last: a wall clock that was set, or a boot time that stood still, as in
-    /// a virtual machine that was paused, cannot be told from each other.
+    /// Returns whether the system clocks have diverged since the last call, and clears the flag.
+    ///
+    /// Either the wall clock was set or the boot-time clock stopped, as in a paused virtual
+    /// machine. The two cases are indistinguishable.
     pub const fn take_jump(&mut self) -> bool {
         core::mem::replace(&mut self.has_jumped, false)
     }
 }
 
-/// The node's wall time after `passed` nanoseconds, moved towards `target` within the slew limit.
+/// Advances the wall time `before` by `passed` nanoseconds and moves it toward `target` within the
+/// slew limit.
 fn slewed(before: u64, passed: u64, target: u64) -> u64 {
     let free = before.saturating_add(passed);
     let step = passed / 1000 * SLEW_PER_MILLE;
@@ -67,7 +75,7 @@ mod tests {
         let mut clock = NodeClock::new(1_000, 5_000);
         clock.read(1_000_001_000, 1_020_005_000);
         assert!(!clock.take_jump(), "20 ms in a second");
-        // The machine stood still for a minute, and its boot time with it.
+        // The machine was paused for a minute, during which its boot-time clock stopped.
         clock.read(1_001_001_000, 61_020_005_000);
         assert!(clock.take_jump() && !clock.take_jump());
         clock.read(1_002_001_000, 61_021_005_000);

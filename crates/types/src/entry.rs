@@ -1,27 +1,27 @@
-//! What an entry carries beside its key and value.
+//! Entry metadata: versions, content types and deadlines.
 
 use core::fmt;
 
 use crate::time::UnixTime;
 
-/// The stamp of an entry: it grows with every write of the entry's slot.
+/// The version of an entry. Versions increase with every write to the entry's slot.
 ///
-/// Range: 0 to [`Version::MAX`] (56 bits). 0 stamps nothing that was ever written. The number is
-/// the `ETag` over HTTP and the comparand of compare-and-swap everywhere; a change of the time to
-/// live keeps it.
+/// The range is 0 to [`Version::MAX`] (56 bits), and no written entry has version 0. The version is
+/// the HTTP `ETag` and the value that compare-and-swap checks in every protocol. Changing the TTL
+/// does not change it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(pub u64);
 
 impl Version {
-    /// The greatest version: microseconds since 1970 reach it after the year 4200.
+    /// The highest version. Unix time in microseconds reaches it after the year 4200.
     pub const MAX: Self = Self((1 << 56) - 1);
 
-    /// The version that a write gets at `micros` (the slot's clock, microseconds since 1970) when
-    /// the slot's last write got `self`: `max(self + 1, micros)`.
+    /// Returns the version for the next write, `max(self + 1, micros)`, where `self` is the slot's
+    /// last version and `micros` is the slot's clock in Unix microseconds.
     ///
     /// # Panics
     ///
-    /// When the versions are used up, which takes two millennia of writes.
+    /// Panics if the result exceeds [`Version::MAX`], which takes about two thousand years.
     #[must_use]
     pub fn next(self, micros: u64) -> Self {
         let next = Self((self.0 + 1).max(micros));
@@ -36,53 +36,57 @@ impl fmt::Display for Version {
     }
 }
 
-/// A row of a table of content types (type and encoding together); opaque to the store.
+/// An index into a table of content types, where each row holds a type and an encoding. Opaque to
+/// the store.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ContentTypeId(pub u16);
 
 impl ContentTypeId {
-    /// No content type was given.
+    /// The entry has no content type.
     pub const NONE: Self = Self(0);
-    /// The table was full: the text is kept with the entry. No table has this row.
+    /// Marks a content type whose text is stored with the entry because the table was full. Never a
+    /// valid index.
     pub const INLINE: Self = Self(0xFFFF);
 }
 
-/// The content type of an entry, as the store keeps it.
+/// The stored form of an entry's content type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContentType<'a> {
-    /// A row of the caller's table, never [`ContentTypeId::INLINE`].
+    /// An index into the caller's content type table. Never [`ContentTypeId::INLINE`].
     Row(ContentTypeId),
-    /// The text itself: at most [`ContentType::TEXT_LEN_MAX`] bytes.
+    /// Inline text of at most [`ContentType::TEXT_LEN_MAX`] bytes.
     Text(&'a [u8]),
 }
 
 impl ContentType<'_> {
-    /// None was given; costs nothing.
+    /// No content type. This takes no space in the item.
     pub const NONE: Self = Self::Row(ContentTypeId::NONE);
-    /// The longest text, in bytes.
+    /// Maximum length of inline text, in bytes.
     pub const TEXT_LEN_MAX: usize = 255;
 }
 
-/// When an entry turns stale and when it dies.
+/// The times at which an entry becomes stale and expires.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Deadlines {
-    /// The entry is invisible from this time on. `None`: it never expires.
+    /// The time from which the entry is expired. `None` means that it never expires.
     pub hard: Option<UnixTime>,
-    /// From this time on a hit is marked as stale. `None`: never.
+    /// The time from which hits are marked as stale. `None` means that the entry never becomes
+    /// stale.
     pub soft: Option<UnixTime>,
 }
 
 impl Deadlines {
-    /// Never stale, never dead.
+    /// Deadlines of an entry that never becomes stale and never expires.
     pub const NEVER: Self = Self { hard: None, soft: None };
 
-    /// Whether the entry is dead at `now`: it is *from* its deadline on.
+    /// Returns whether the entry has expired at `now`. It is already expired at the deadline
+    /// itself.
     #[must_use]
     pub fn is_expired(&self, now: UnixTime) -> bool {
         self.hard.is_some_and(|deadline| deadline <= now)
     }
 
-    /// Whether the entry is past its soft deadline at `now`.
+    /// Returns whether the entry has reached its soft deadline at `now`.
     #[must_use]
     pub fn is_stale(&self, now: UnixTime) -> bool {
         self.soft.is_some_and(|deadline| deadline <= now)

@@ -1,16 +1,16 @@
-//! Identities: namespaces, nodes and their incarnations; and the numbers that order what happens to a slot.
+//! Identifiers of namespaces, nodes and incarnations, and the counters that order a slot's history.
 
 use core::fmt;
 
-/// The number of a namespace: what tells equal keys of different tenants apart.
+/// The id of a namespace, which separates equal keys of different tenants.
 ///
-/// Ids are given once and never used again. The sixteen databases of RESP are the namespaces 0
-/// to 15, which always exist; 0 is called `default`.
+/// Ids are never reused. The sixteen RESP databases are namespaces 0 to 15, which always exist.
+/// Namespace 0 is named `default`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NamespaceId(pub u16);
 
 impl NamespaceId {
-    /// The namespace that requests address when they name none; RESP's database 0.
+    /// The namespace of requests that do not specify one. This is RESP database 0.
     pub const DEFAULT: Self = Self(0);
 }
 
@@ -20,7 +20,8 @@ impl fmt::Display for NamespaceId {
     }
 }
 
-/// The number of a node: what a name is called in the map. Given at a name's first registration, never used again.
+/// The id of a node in the cluster map. Assigned when the node's name first registers, and never
+/// reused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
@@ -30,16 +31,18 @@ impl fmt::Display for NodeId {
     }
 }
 
-/// The number of one process under a node's name: 1 for the first, one more with each that registers.
+/// Identifies one process run under a node's name. Starts at 1 and increases with each process that
+/// registers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u32);
 
-/// One incarnation of a node. Memory dies with it, so every reference to a replica is to a member, never to a node.
+/// One incarnation of a node. A restart loses all cached data, so replicas are always identified by
+/// member and never by node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
-    /// The node.
+    /// The node's id.
     pub node: NodeId,
-    /// Which of its processes.
+    /// The process run of that node.
     pub incarnation: Incarnation,
 }
 
@@ -49,46 +52,48 @@ impl fmt::Display for Member {
     }
 }
 
-/// An index of the metadata log: the version of the map, and of each slot's configuration the last that changed it.
+/// An index in the metadata log. It serves as the version of the map, and records the last change
+/// to each slot's configuration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct MapIdx(pub u64);
 
-/// How often a slot's primary has changed: the fencing number of everything that is said about the slot.
+/// The number of times a slot's primary has changed. It is the fencing token for all messages about
+/// the slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Epoch(pub u64);
 
 impl Epoch {
-    /// The one after it.
+    /// Returns the next epoch.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// How often a slot was set back to empty; loss is visible by it.
+/// The number of times a slot was reset to empty. A change indicates data loss.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u64);
 
 impl Generation {
-    /// The one after it.
+    /// Returns the next generation.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// A position in a slot's order of operations; 0 is before the first.
+/// A sequence number in a slot's operation log. 0 precedes the first operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Seq(pub u64);
 
 impl Seq {
-    /// The one after it.
+    /// Returns the next sequence number.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0 + 1)
     }
 
-    /// The one before it; 0 stays 0.
+    /// Returns the previous sequence number, saturating at 0.
     #[must_use]
     pub const fn before(self) -> Self {
         Self(self.0.saturating_sub(1))

@@ -1,9 +1,9 @@
-//! The words of Ringhold: slots, namespaces, versions, instants, limits, and the seeded generator.
+//! Ringhold's basic types: slots, namespaces, versions, time, limits and the seeded random number
+//! generator.
 //!
-//! Every crate above speaks in these types. A number that could be confused with another one (a slot
-//! with a port, a wall-clock time with a monotonic one) is a type here, so that the confusion does
-//! not compile. This crate knows nothing of everything else: not how entries are stored, how they
-//! travel, or who asks for them.
+//! The higher-level crates share these types. Numbers that could be confused, such as a slot and a
+//! port or wall-clock and monotonic time, have distinct types so that mixing them up fails to
+//! compile. This crate does not depend on storage, protocols or clients.
 #![no_std]
 
 pub mod clock;

@@ -1,36 +1,39 @@
-//! The bounds that more than one crate relies on.
+//! Limits shared by several crates.
 
-/// The longest key, in bytes. A longer one is refused (`KeyTooLong`, 413): its length is a `u16` in
-/// the store.
+/// Maximum key length in bytes, because the store encodes it as a `u16`. Longer keys are rejected
+/// (`KeyTooLong`, HTTP 413).
 pub const KEY_LEN_MAX: usize = 65_535;
 
-/// The number of namespaces that may exist at a time, the sixteen databases among them. One more is
-/// refused (409): each costs a directory of half a mebibyte.
+/// Maximum number of namespaces, including the sixteen RESP databases. Each needs a 512 KiB
+/// directory. Creating another is rejected (HTTP 409).
 pub const NAMESPACES_MAX: usize = 64;
 
-/// The number of RESP databases, which are the namespaces 0 to 15 and always exist.
+/// Number of RESP databases. These are namespaces 0 to 15, which always exist.
 pub const DATABASES: u16 = 16;
 
-/// The longest value that any configuration may allow, in bytes (`--max-value`).
+/// Upper bound on the configurable maximum value length (`--max-value`), in bytes.
 pub const VALUE_LEN_CEILING: usize = 512 * 1024 * 1024;
 
-/// The longest value by default, in bytes, unless an eighth of the memory is less.
+/// Default maximum value length in bytes, unless an eighth of the memory limit is less.
 pub const VALUE_LEN_DEFAULT: usize = 8 * 1024 * 1024;
 
-/// The number of nodes that a cluster may have, drained and dead ones that still own slots among them.
-/// One more is refused. An index of a node is a `u16`; placement was measured up to 1000.
+/// Maximum number of nodes in a cluster, including drained and dead nodes that still own slots.
+/// Further nodes are rejected. A node index is a `u16`, and placement was measured with up to 1000
+/// nodes.
 pub const NODES_MAX: usize = 1024;
 
-/// The number of dead nodes without data that a cluster remembers. When a new one joins beyond that, the one that came first is forgotten.
+/// Maximum number of dead nodes without data that a cluster keeps in its map. Beyond that, a
+/// joining node causes the oldest to be removed.
 pub const NODES_DEAD_MAX: usize = 64;
 
-/// The most copies of a slot, its primary included, that a cluster may be told to keep.
+/// Maximum configurable number of replicas per slot, including the primary.
 pub const REPLICAS_MAX: u8 = 8;
 
-/// The longest name of a node, in bytes: a host name (253) fits. A longer one, or none, is refused.
+/// Maximum length of a node name in bytes, enough for a host name (253). Longer and empty names are
+/// rejected.
 pub const NODE_NAME_LEN_MAX: usize = 255;
 
-/// The longest name of a zone, in bytes. A longer one is refused.
+/// Maximum length of a zone name, in bytes. Longer names are rejected.
 pub const ZONE_LEN_MAX: usize = 64;
 
 const _: () = assert!(VALUE_LEN_DEFAULT <= VALUE_LEN_CEILING, "the default is allowed");

@@ -1,22 +1,22 @@
-//! What is said of a node wherever one is named: its weight.
+//! A node's placement weight.
 
 use core::fmt;
 
-/// A node's part of the slots, relative to the other nodes: kept in hundredths, 0.01 to 100.
+/// A node's share of the slots relative to other nodes, from 0.01 to 100.
 ///
-/// Whole hundredths, so that every node computes the same shares from it.
+/// It is stored as an integer number of hundredths, so that every node computes identical shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Weight(u16);
 
 impl Weight {
-    /// The smallest: 0.01.
+    /// The minimum weight, 0.01.
     pub const MIN: Self = Self(1);
-    /// What a node has when nobody says otherwise: 1.
+    /// The default weight, 1.
     pub const ONE: Self = Self(100);
-    /// The greatest: 100.
+    /// The maximum weight, 100.
     pub const MAX: Self = Self(10_000);
 
-    /// The weight of so many hundredths; `None` unless they are 1 to 10 000.
+    /// Creates a weight from hundredths. Returns `None` outside the range 1 to 10,000.
     #[must_use]
     pub const fn from_hundredths(hundredths: u16) -> Option<Self> {
         if hundredths >= Self::MIN.0 && hundredths <= Self::MAX.0 {
@@ -26,7 +26,7 @@ impl Weight {
         }
     }
 
-    /// The weight nearest to `weight`; `None` unless it is 0.01 to 100.
+    /// Rounds `weight` to the nearest hundredth. Returns `None` outside the range 0.01 to 100.
     #[must_use]
     pub fn from_f64(weight: f64) -> Option<Self> {
         if !(0.01..=100.0).contains(&weight) {
@@ -41,7 +41,7 @@ impl Weight {
         Self::from_hundredths(hundredths)
     }
 
-    /// Its hundredths, 1 to 10 000.
+    /// Returns the weight in hundredths, from 1 to 10,000.
     #[must_use]
     pub const fn hundredths(self) -> u16 {
         self.0

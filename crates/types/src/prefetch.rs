@@ -1,38 +1,40 @@
-//! A hint to the processor that memory will be read soon: the only `unsafe` of this crate. Tables of millions of entries, and the
-//! state of thousands of slots, are not in its caches.
+//! CPU prefetch hints. This module contains the crate's only `unsafe` code.
+//!
+//! Tables with millions of entries and the state of thousands of slots do not fit in the CPU
+//! caches, so hot paths prefetch them.
 
 use core::num::NonZeroUsize;
 use core::ptr::NonNull;
 
-/// Asks for the cache line at `line`; changes nothing but time.
+/// Prefetches the cache line that contains `line`. Affects only timing.
 #[inline]
 pub fn prefetch<T>(line: &T) {
     Hint::of(line).fetch(0);
 }
 
-/// A cache line of most processors, in bytes.
+/// Cache line size of most CPUs, in bytes.
 const LINE_LEN: usize = 64;
 
-/// Asks for `COUNT` cache lines from the one at `first` on.
+/// Prefetches `COUNT` consecutive cache lines, starting with the one that contains `first`.
 #[inline]
 pub fn prefetch_lines<const COUNT: usize>(first: &impl Sized) {
     (0..COUNT).for_each(|line| Hint::of(first).fetch(line * LINE_LEN));
 }
 
-/// Where something was in memory: good for having it fetched, and for nothing else. What is there now may be another thing, or
-/// nothing.
+/// An address that can only be used for prefetching. The memory may since have been reused or
+/// freed.
 #[derive(Clone, Copy, Debug)]
 pub struct Hint(NonZeroUsize);
 
 impl Hint {
-    /// Where `this` is.
+    /// Returns a hint for the address of `this`.
     #[inline]
     #[must_use]
     pub fn of<T>(this: &T) -> Self {
         Self(NonNull::from_ref(this).addr())
     }
 
-    /// Asks for the cache line `offset` bytes behind it; changes nothing but time.
+    /// Prefetches the cache line `offset` bytes past this address. Affects only timing.
     #[inline]
     #[cfg_attr(
         target_arch = "x86_64",
@@ -46,7 +48,8 @@ impl Hint {
         #[cfg(target_arch = "x86_64")]
         {
             use core::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            // SAFETY: a prefetch of any address is defined, and has no effect that a program could observe.
+            // SAFETY: Prefetching is defined for any address and has no observable effect on the
+            // program.
             unsafe { _mm_prefetch::<_MM_HINT_T0>(core::ptr::without_provenance(at)) };
         }
         #[cfg(not(target_arch = "x86_64"))]

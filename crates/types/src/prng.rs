@@ -1,20 +1,21 @@
-//! The seeded generator: all randomness below the edge.
+//! The seeded random number generator, which is the only source of randomness in the I/O-free
+//! crates.
 
-/// A small deterministic generator (`SplitMix64`: Steele, Lea, Flood, "Fast splittable pseudorandom
-/// number generators", OOPSLA 2014). Not for secrets.
+/// A small deterministic generator (`SplitMix64`: Steele, Lea and Flood, "Fast splittable
+/// pseudorandom number generators", OOPSLA 2014). Not cryptographically secure.
 #[derive(Clone, Debug)]
 pub struct Prng {
     state: u64,
 }
 
 impl Prng {
-    /// A generator whose whole output is a function of `seed`.
+    /// Creates a generator whose output depends only on `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { state: seed }
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 random bits.
     pub fn next_u64(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.state;
@@ -23,22 +24,22 @@ impl Prng {
         z ^ (z >> 31)
     }
 
-    /// A number in `0..bound`, with a bias below `bound / 2^64`.
+    /// Returns a random number in `0..bound`, with a bias below `bound / 2^64`.
     ///
     /// # Panics
     ///
-    /// When `bound` is 0.
+    /// Panics if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         assert!(bound > 0, "there is a number below the bound");
         let wide = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(wide >> 64).unwrap_or(u64::MAX)
     }
 
-    /// True with probability `numerator / denominator`.
+    /// Returns true with probability `numerator / denominator`.
     ///
     /// # Panics
     ///
-    /// When `denominator` is 0.
+    /// Panics if `denominator` is 0.
     pub fn chance(&mut self, numerator: u64, denominator: u64) -> bool {
         self.below(denominator) < numerator
     }

@@ -1,11 +1,11 @@
-//! Slots: the unit of placement, order, replication, migration and statistics.
+//! Slots: the unit of placement, ordering, replication, migration and statistics.
 //!
-//! A key's slot is CRC-16/XMODEM of the key, or of its hash tag, modulo 16384: the function of the
-//! Redis Cluster specification ("Key distribution model", "Hash tags"), so that its clients agree
-//! with us about where a key lives. The checksum is computed eight bytes at a time from tables built
+//! A key's slot is the CRC-16/XMODEM of the key or its hash tag, modulo 16384. This is the function
+//! in the Redis Cluster specification ("Key distribution model", "Hash tags"), so Redis Cluster
+//! clients compute the same slot. The checksum processes eight bytes at a time, using tables built
 //! at compile time ("slicing by 8", Kounavis and Berry, ISCC 2005).
 
-/// The number of slots.
+/// Number of slots in a cluster.
 pub const SLOTS: u16 = 16_384;
 
 /// One of the [`SLOTS`] slots.
@@ -13,45 +13,45 @@ pub const SLOTS: u16 = 16_384;
 pub struct Slot(u16);
 
 impl Slot {
-    /// The first one.
+    /// Slot 0.
     pub const MIN: Self = Self(0);
 
-    /// The slot with this number; `None` unless `number` < [`SLOTS`].
+    /// Returns the slot with this number, or `None` unless `number` < [`SLOTS`].
     #[must_use]
     pub const fn new(number: u16) -> Option<Self> {
         if number < SLOTS { Some(Self(number)) } else { None }
     }
 
-    /// The slot of `key`: that of its hash tag if it has one.
+    /// Returns the slot of `key`, computed from its hash tag if it has one.
     #[inline(always)]
     #[must_use]
     pub fn of_key(key: &[u8]) -> Self {
-        // One pass is enough for most keys: without a `{` all of the key counts.
+        // Most keys contain no `{` and are hashed whole, which takes a single pass.
         let (crc, has_brace) = checksum(key);
         let crc = if has_brace { crc16_of_tag(key) } else { crc };
         Self(crc % SLOTS)
     }
 
-    /// Its number, 0 to 16383.
+    /// Returns the slot number, from 0 to 16383.
     #[must_use]
     pub const fn number(self) -> u16 {
         self.0
     }
 
-    /// Its number, as an index.
+    /// Returns the slot number as an array index.
     #[must_use]
     pub const fn index(self) -> usize {
         self.0 as usize
     }
 
-    /// All slots, in order.
+    /// Iterates over all slots in ascending order.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..SLOTS).map(Self)
     }
 }
 
-/// The bytes of `key` that decide its slot: those between the first `{` and the next `}` if there
-/// are any, else all.
+/// Returns the bytes of `key` that determine its slot: those between the first `{` and the next `}`
+/// if there is at least one, and otherwise the whole key.
 #[must_use]
 pub fn hash_tag(key: &[u8]) -> &[u8] {
     let Some(open) = key.iter().position(|&byte| byte == b'{') else { return key };
@@ -62,39 +62,40 @@ pub fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// The checksum of what decides the slot of a key with braces; apart, so that [`Slot::of_key`] is short where it is inlined.
+/// Returns the checksum of the key's hash tag. Not inlined, to keep [`Slot::of_key`] small at its
+/// call sites.
 #[inline(never)]
 fn crc16_of_tag(key: &[u8]) -> u16 {
     crc16(hash_tag(key))
 }
 
-/// CRC-16/XMODEM: polynomial 0x1021, initial value 0, nothing reflected.
+/// Computes CRC-16/XMODEM: polynomial 0x1021, initial value 0, no reflection.
 #[must_use]
 pub fn crc16(bytes: &[u8]) -> u16 {
     checksum(bytes).0
 }
 
-/// The CRC-16 of `bytes`, and whether there is a `{`.
+/// Returns the CRC-16 of `bytes` and whether they contain a `{`.
 #[inline(always)]
 fn checksum(bytes: &[u8]) -> (u16, bool) {
     let (head, eights) = bytes.as_rchunks::<8>();
     let (mut crc, mut found) = (0, 0);
     if !head.is_empty() {
-        // Zeros before a message do not change its checksum: what is no multiple of eight is filled up in front.
+        // Leading zeros do not change the checksum, so pad the front to a multiple of eight bytes.
         let first = match bytes.first_chunk::<8>() {
             Some(first) => u64::from_be_bytes(*first) >> (64 - 8 * head.len()),
             None => head.iter().fold(0, |word, &byte| word << 8 | u64::from(byte)),
         };
         (crc, found) = (crc16_after(0, &first.to_be_bytes()), braces(first));
     }
-    // In loops of their own: in one for both, compilers put each word together from its bytes.
+    // Use two separate loops. In a combined loop, compilers assemble each 64-bit word byte by byte.
     let crc = eights.iter().fold(crc, crc16_after);
     let found =
         eights.iter().fold(found, |found, eight| found | braces(u64::from_ne_bytes(*eight)));
     (crc, found != 0)
 }
 
-/// The checksum of a message that goes on with `eight`, given that of what is before.
+/// Extends the checksum `crc` with the next eight bytes of the message.
 #[inline(always)]
 fn crc16_after(crc: u16, eight: &[u8; 8]) -> u16 {
     let &[a, b, c, d, e, f, g, h] = eight;
@@ -109,7 +110,8 @@ fn crc16_after(crc: u16, eight: &[u8; 8]) -> u16 {
         ^ TABLES[0][usize::from(h)]
 }
 
-/// Not 0 if a byte of `word` is a `{`. (The test for a zero byte is from Warren, "Hacker's Delight", section 6-1.)
+/// Returns nonzero if any byte of `word` is `{`. The zero-byte test is from Warren, "Hacker's
+/// Delight", section 6-1.
 #[inline]
 fn braces(word: u64) -> u64 {
     const LOW: u64 = u64::from_le_bytes([0x01; 8]);
@@ -118,7 +120,7 @@ fn braces(word: u64) -> u64 {
     word.wrapping_sub(LOW) & !word & HIGH
 }
 
-/// `TABLES[n][b]`: the checksum of byte `b` followed by `n` zero bytes.
+/// `TABLES[n][b]` is the checksum of byte `b` followed by `n` zero bytes.
 static TABLES: [[u16; 256]; 8] = tables();
 
 const fn tables() -> [[u16; 256]; 8] {

@@ -1,4 +1,4 @@
-//! Facts about the words.
+//! Tests of the basic types.
 
 extern crate std;
 
@@ -11,7 +11,7 @@ use crate::prng::Prng;
 use crate::slot::{Slot, crc16, hash_tag};
 use crate::time::{Duration, Instant, UnixTime};
 
-/// The definition, bit by bit: the twin of the table-driven one.
+/// A bit-by-bit reference implementation of the table-driven CRC.
 fn crc16_bitwise(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0u16, |crc, &byte| {
         (0..8).fold(crc ^ (u16::from(byte) << 8), |crc, _| {

@@ -1,68 +1,69 @@
-//! Three kinds of time, three types: [`Instant`], [`UnixTime`] and [`Duration`].
+//! Distinct types for the three kinds of time: [`Instant`], [`UnixTime`] and [`Duration`].
 //!
-//! Nothing below the edge reads a clock. The edge reads it once per batch of requests and hands the
-//! reading down as [`Now`].
+//! The I/O-free crates never read a clock. The I/O layer reads it once per batch of requests and
+//! passes the reading down as [`Now`].
 
 pub use core::time::Duration;
 
-/// A reading of this node's monotonic clock, in nanoseconds from an arbitrary origin; for what stays
-/// on this node (time-outs, idle times).
+/// A reading of this node's monotonic clock, in nanoseconds from an arbitrary origin. Used for
+/// local measurements such as timeouts and idle times.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(pub u64);
 
 impl Instant {
-    /// This instant and `duration` more, saturating.
+    /// Returns this instant plus `duration`, saturating on overflow.
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }
 
-    /// How long ago `earlier` was; zero when it was not earlier.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later than this instant.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// A time of the wall clock, in milliseconds since 1970-01-01 UTC; for deadlines that are stored and
-/// that travel.
+/// A wall-clock time, in milliseconds since 1970-01-01 UTC. Used for deadlines that are stored or
+/// sent to other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct UnixTime(pub u64);
 
 impl UnixTime {
-    /// The earliest time; nothing has expired then.
+    /// The earliest time, at which no entry has expired.
     pub const ZERO: Self = Self(0);
 
-    /// This time and `duration` more (whole milliseconds, rounded down), saturating.
+    /// Returns this time plus `duration`, rounded down to whole milliseconds and saturating on
+    /// overflow.
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)))
     }
 
-    /// How long it takes from `now` to this time; zero when it is past.
+    /// Returns the duration from `now` until this time, or zero if it has passed.
     #[must_use]
     pub fn remaining(self, now: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(now.0))
     }
 
-    /// Whole milliseconds since 1970.
+    /// Returns the milliseconds since the Unix epoch.
     #[must_use]
     pub fn as_millis(self) -> u64 {
         self.0
     }
 }
 
-/// One reading of both clocks, taken after the requests it is used for were received.
+/// A reading of both clocks, taken after the requests that it applies to were received.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Now {
-    /// The monotonic clock.
+    /// The monotonic time.
     pub instant: Instant,
-    /// The wall clock in microseconds since 1970; never steps back while the process lives.
+    /// The wall-clock time in Unix microseconds. Never decreases within a process.
     pub unix_micros: u64,
 }
 
 impl Now {
-    /// The wall clock in milliseconds, as deadlines are kept.
+    /// Returns the wall-clock time in milliseconds, the resolution of deadlines.
     #[must_use]
     pub fn unix(self) -> UnixTime {
         UnixTime(self.unix_micros / 1000)

@@ -1,4 +1,4 @@
-//! One property of the codec, for the tests of fixed seeds and for the fuzzer: what is encoded is decoded.
+//! The round-trip property of the item codec, shared by the fixed-seed tests and the fuzzer.
 
 use alloc::vec;
 use alloc::vec::Vec;
@@ -8,10 +8,10 @@ use ringhold_types::time::UnixTime;
 
 use super::{ALIGN, Draft, EPOCH_MS, Item, NEVER, Payload, set_credit, set_deadlines};
 
-/// What the buffer holds before and behind the item.
+/// The byte that fills the buffer before encoding, to detect writes past the end of the item.
 const FILLING: u8 = 0xA5;
 
-/// Bytes that say what to do; zeros when they are used up.
+/// A reader over the fuzz input. Yields zeros once the input is exhausted.
 struct Wishes<'a>(&'a [u8]);
 
 impl Wishes<'_> {
@@ -27,7 +27,8 @@ impl Wishes<'_> {
         self.number(1).to_le_bytes()[0]
     }
 
-    /// A length, often at one of the edges of the header's fields.
+    /// Reads a length of at most `most`, biased toward the boundaries of the header's length
+    /// fields.
     fn len(&mut self, edge: usize, most: usize) -> usize {
         let near = usize::from(self.byte() % 8);
         let len = match self.byte() % 4 {
@@ -48,18 +49,20 @@ impl Wishes<'_> {
     }
 }
 
-/// The deadlines as they can be stored.
+/// Clamps the deadlines to the range that an item can represent.
 fn within_range(deadlines: Deadlines) -> Deadlines {
     let clamp = |time: UnixTime| UnixTime(time.0.clamp(EPOCH_MS, EPOCH_MS + NEVER - 1));
     Deadlines { hard: deadlines.hard.map(clamp), soft: deadlines.soft.map(clamp) }
 }
 
-/// Encodes the item that `wishes` describe and asserts that all of it is decoded, that nothing else was written, and that
-/// what is changed in place is all that changes. Which shape it had, as the flags say.
+/// Encodes the item that `wishes` describes and returns its flags.
+///
+/// Asserts that every field decodes unchanged, that nothing is written past the item, and that
+/// in-place updates change only their own field.
 ///
 /// # Panics
 ///
-/// When the codec is wrong.
+/// Panics if the codec violates one of these properties.
 pub fn check(wishes: &[u8]) -> u16 {
     let mut wishes = Wishes(wishes);
     let (kind, credit) = (wishes.byte() & 15, wishes.byte() & 7);

@@ -1,4 +1,4 @@
-//! Facts about the codec of items.
+//! Tests of the item codec.
 
 mod shapes;
 
@@ -21,7 +21,7 @@ fn items_of_every_shape_are_decoded_as_they_were_encoded() {
         kinds.insert(flags >> KIND_SHIFT & 15);
         credits.insert(flags >> CREDIT_SHIFT & 7);
     }
-    // A large item is wide, and its key is elsewhere.
+    // A large item is always WIDE and never LONGKEY, because its key is stored outside the log.
     let is_possible = |shape: &u16| shape & LARGE == 0 || shape & (WIDE | LONGKEY) == WIDE;
     assert_eq!(shapes.len(), (0..=SHAPE).filter(is_possible).count(), "{shapes:?}");
     assert_eq!(SHAPE, WIDE | TTL | SOFT | META | TYPE | LARGE | LONGKEY, "all flags are drawn");

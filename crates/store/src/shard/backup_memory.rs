@@ -1,8 +1,9 @@
-//! Room for entries that other members answer for: how much there is, what it can be had from, and who is to go.
+//! Memory management for backup slots: capacity checks and the selection of eviction candidates.
 //!
-//! A copy is written whether this node wants it or not, and is never evicted here: its primary alone sees who reads it. So
-//! room is made beforehand, from entries of the node's own slots; and the oldest copies are named to their primaries, which
-//! give up those that nobody uses.
+//! A backup must apply every replicated write. It never evicts such entries itself, because only
+//! the primary sees their reads. Instead, it frees memory in advance by evicting from its own
+//! primary slots. It also offers its oldest backup entries to their primaries, which evict the
+//! unused ones.
 
 use ringhold_types::entry::Version;
 use ringhold_types::id::NamespaceId;
@@ -16,24 +17,25 @@ use crate::namespace::{Common, Space};
 use crate::segment::Queue;
 use crate::table::{Location, TableEntry};
 
-/// More than an entry takes beside what travels of it: its header, its word, the bookkeeping of a large value.
+/// Upper bound on an entry's size beyond its replicated bytes: the header, the table entry and the
+/// metadata of a large value.
 const COPY_OVERHEAD: u64 = 256;
-/// Less than any entry takes with its word, in bytes.
+/// Lower bound on the size of an entry including its table entry, in bytes.
 const ENTRY_LEN_MIN: u64 = 20;
-/// An entry that was used so often of late is not given up for another member's sake.
+/// Access frequency at or above which an entry is not evicted at another member's request.
 const USED_MIN: u8 = 2;
 
-/// Bytes of entries, in whole segments.
+/// Memory usage by replication role, counted in whole segments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Halves {
-    /// Of slots that this node answers for.
+    /// Bytes used by slots for which this node is the primary.
     pub own: u64,
-    /// Of slots that others answer for.
+    /// Bytes used by slots for which this node is a backup.
     pub copies: u64,
 }
 
 impl Space {
-    /// Bytes of the Backup queue.
+    /// Returns the bytes used by the Backup queue, including large values.
     fn copies_bytes(&self, common: &Common) -> u64 {
         let backup = Queue::Backup.idx();
         self.seg_count[backup] * common.seg_bytes() + self.large_bytes[backup]
@@ -41,31 +43,34 @@ impl Space {
 }
 
 impl Shard {
-    /// The most that `count` entries of `len` bytes in all take when they are written to the backup slot `slot`: with what
-    /// its tables may grow by.
+    /// Returns an upper bound on the memory needed to write `count` entries totaling `len` bytes to
+    /// the backup slot `slot`, including table growth.
     #[must_use]
     pub fn need_of_copies(&self, slot: Slot, count: usize, len: usize) -> u64 {
         let table_idx = self.common.table_idx(slot);
         let tables = self.spaces.iter().map(|space| space.tables[table_idx].charge());
         let per_entry = u64::try_from(count).unwrap_or(u64::MAX).saturating_mul(COPY_OVERHEAD);
         let entries = per_entry.saturating_add(u64::try_from(len).unwrap_or(u64::MAX));
-        // The rest of an open segment may be too short for any of them; a table is rebuilt beside itself, and at most half as
-        // large again.
+        // The remainder of an open segment may be too short for any of the entries. A table is
+        // rebuilt while the old one still exists, and grows by at most half.
         let rest = 3 * tables.sum::<u64>() + 2 * self.common.seg_bytes();
         entries.saturating_mul(2).saturating_add(rest)
     }
 
-    /// Gives the table of a slot, around the hash of `at`, the size that it needs for so many `entries` in all, if memory is free
-    /// for that. To be called with each few entries that come in the order of a scan: in a table that grew with them they would all
-    /// have their homes at its beginning, and filling it would take quadratic time.
+    /// Presizes the part of a slot's table that covers the given hash for a total of `entries`
+    /// entries, if memory is free.
+    ///
+    /// Call this every few entries when inserting in scan order. If the table grew on demand, all
+    /// of those entries would hash to its start and inserting them would take quadratic time.
     pub fn reserve(&mut self, ns: NamespaceId, at: KeyHash, entries: u64) {
         let Some(space) = self.spaces.iter_mut().find(|space| space.ns == ns) else { return };
-        // Another member has said it: no more than could ever be here.
+        // The count comes from another member, so cap it at the most that could fit in memory.
         let entries = entries.min(self.common.budget.limit() / ENTRY_LEN_MIN);
         space.reserve_table(&mut self.common, at, entries);
     }
 
-    /// What the first entry of a namespace takes beside it: 0 when it has some here, `u64::MAX` when there are too many.
+    /// Returns the extra memory that the first entry of a namespace needs: 0 if the namespace
+    /// already has storage in this shard, or `u64::MAX` if it cannot be created.
     #[must_use]
     pub fn need_of_space(&self, ns: NamespaceId) -> u64 {
         match (self.space(ns), self.check_spaces(ns)) {
@@ -75,21 +80,23 @@ impl Shard {
         }
     }
 
-    /// Whether `need` bytes of what another member has executed can certainly be written to `slot`. The reserve is for backup
-    /// slots; a new primary takes what it lacks without it.
+    /// Returns whether replicated writes that need `need` bytes are guaranteed to fit in `slot`.
+    ///
+    /// Only backup slots may use the reserve. A new primary that is catching up must do without it.
     #[must_use]
     pub fn has_room_for_copies(&self, slot: Slot, need: u64) -> bool {
         let purse = self.common.purse(slot);
         self.common.budget.used().saturating_add(need) <= self.common.budget.ceiling(purse)
     }
 
-    /// Whether the reserve is untouched, and there is such room: if not, it is to be made.
+    /// Returns whether the writes fit and the backup reserve is unused. If not, the caller should
+    /// free memory first.
     #[must_use]
     pub fn is_ready_for_copies(&self, slot: Slot, need: u64) -> bool {
         !self.is_over_limit() && self.has_room_for_copies(slot, need)
     }
 
-    /// Whether less than half of the reserve is left.
+    /// Returns whether less than half of the backup reserve is free.
     #[must_use]
     pub fn is_short_for_copies(&self) -> bool {
         let budget = &self.common.budget;
@@ -98,26 +105,28 @@ impl Shard {
         budget.used() > common + (all - common) / 2 && all > common
     }
 
-    /// Whether entries of a namespace may be evicted.
+    /// Returns whether eviction is enabled for a namespace.
     #[must_use]
     pub fn evicts(&self, ns: NamespaceId) -> bool {
         self.space(ns).map_or_else(|| !self.unevicted.contains(&ns), |space| space.evicts)
     }
 
-    /// The memory of all shards together, in bytes.
+    /// Returns the memory limit of the whole engine, in bytes.
     #[must_use]
     pub fn limit(&self) -> u64 {
         self.common.budget.limit()
     }
 
-    /// How many shards there are.
+    /// Returns the number of shards in the engine.
     #[must_use]
     pub fn count(&self) -> u64 {
         u64::try_from(self.common.geometry.shards).unwrap_or(u64::MAX)
     }
 
-    /// Charges the caller's own memory, of which it has `now` bytes and had `before`: operations that others do not have yet are
-    /// there whether there is room or not, and what is evicted next makes it.
+    /// Changes the charge for the caller's own memory from `before` to `now` bytes.
+    ///
+    /// An increase succeeds even past the limit, because unreplicated operations must be kept.
+    /// Later evictions make up for it.
     pub fn recharge(&self, before: u64, now: u64) {
         let budget = &self.common.budget;
         match now.checked_sub(before) {
@@ -126,7 +135,8 @@ impl Shard {
         }
     }
 
-    /// Who has the memory. What changed its role counts as before until it is moved.
+    /// Returns the shard's memory usage by role. Entries of a slot that changed its role may count
+    /// under the old role until they are moved.
     #[must_use]
     pub fn halves(&self) -> Halves {
         let mut halves = Halves::default();
@@ -140,8 +150,9 @@ impl Shard {
         halves
     }
 
-    /// Names the entries of backup slots that were written longest ago and not named since, until they have `len_max` bytes or
-    /// their segment ends. How many bytes they have.
+    /// Passes the oldest backup entries that have not been offered for eviction yet to `name`.
+    ///
+    /// Stops after `len_max` bytes or at the end of their segment. Returns the bytes offered.
     pub fn name_oldest_copies(
         &mut self,
         len_max: u64,
@@ -151,13 +162,15 @@ impl Shard {
         let spaces = self.spaces.iter_mut().filter(|space| space.evicts);
         let Some(space) = spaces.max_by_key(|space| space.copies_bytes(common)) else { return 0 };
         let backup = Queue::Backup.idx();
-        // Large values have little in their segment, which may be open for as long as there are any.
+        // Include open segments. Large values take little log space, so their segment may never
+        // fill up.
         let open = space.open[backup].iter().filter(|id| **id != 0);
         let segments = space.queues[backup].iter().chain(open).copied();
         let seg = |id: u32| &space.segs[id as usize];
         let (born, named_to) = space.named;
         let is_same = |id: u32| seg(id).born == born && seg(id).len as usize > named_to;
-        // They are sealed in another order than they are born in: some are open for long.
+        // Order by creation, not by queue position: some segments stay open for a long time and are
+        // sealed late.
         let next = segments.clone().filter(|&id| seg(id).born > born || is_same(id));
         let next = next.min_by_key(|&id| seg(id).born);
         let Some(id) = next.or_else(|| segments.min_by_key(|&id| seg(id).born)) else { return 0 };
@@ -180,8 +193,10 @@ impl Shard {
         named_len
     }
 
-    /// Evicts an entry that another member has named, unless it was changed since, is in use, or may not be evicted; whether
-    /// it is gone. One that is kept for its use is kept less long for the next time.
+    /// Evicts an entry that a backup has offered for eviction, and returns whether it was removed.
+    ///
+    /// The entry stays if it has changed since, is frequently accessed or may not be evicted. If it
+    /// stays because of its frequency, the frequency is lowered by one.
     pub fn evict_named(
         &mut self,
         (ns, at): (NamespaceId, KeyHash),

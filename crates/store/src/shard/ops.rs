@@ -1,4 +1,4 @@
-//! Writing: read, decide and change one entry in one call.
+//! The write path: atomic read-modify-write of one entry, and allocation of large values.
 
 use alloc::boxed::Box;
 use alloc::sync::Arc;
@@ -22,10 +22,10 @@ use crate::namespace::{Common, Space};
 use crate::segment::{Queue, class_of};
 use crate::table::TableEntry;
 
-/// Evacuations of a call that a large value's pages leave for its entry.
+/// Number of a call's evacuations that page allocation leaves for placing the item itself.
 const KEPT_FOR_ITEM: u64 = EVACUATIONS_MAX / 2;
 
-/// The entry that a call is about.
+/// The key that a call operates on, and the time of the call.
 #[derive(Clone, Copy)]
 struct Target<'k> {
     ns: NamespaceId,
@@ -35,13 +35,15 @@ struct Target<'k> {
 }
 
 impl Shard {
-    /// Shows the visible entry of `key` to `decide` and does what it says, as one step.
+    /// Passes the unexpired entry of `key`, if any, to `decide` and applies the decision
+    /// atomically.
     ///
-    /// A write over an entry of the same shape and length allocates nothing and moves nothing.
+    /// Overwriting an entry of the same layout and length allocates and moves nothing.
     ///
     /// # Errors
     ///
-    /// [`UpdateError`]; nothing was changed for this key but that an expired entry may be gone.
+    /// Returns an [`UpdateError`]. The key is unchanged, except that an expired entry may have been
+    /// removed.
     #[expect(clippy::too_many_arguments, reason = "each is a different thing of the one call")]
     pub fn update<'v, L: Log>(
         &mut self,
@@ -74,7 +76,8 @@ impl Shard {
                 Ok(Outcome::Deleted)
             }
             Decision::Delete => Ok(Outcome::Kept),
-            // Whoever decided saw no entry; only what a primary did is to be repeated all the same.
+            // The caller saw no entry, so a primary ignores the touch. A backup must still apply
+            // it, to match its primary.
             Decision::Touch(_) if is_expired && self.common.role(at.slot) == Role::Primary => {
                 Ok(Outcome::Kept)
             }
@@ -86,11 +89,14 @@ impl Shard {
         }
     }
 
-    /// Makes room for a value of `value_len` bytes. May evict as many segments as the value is long.
+    /// Reserves memory for a large value of `value_len` bytes and returns its writer. May evict
+    /// segments in proportion to the value's length.
     ///
     /// # Errors
     ///
-    /// `TooLarge`; `Full`, to be retried while other values are being received; `NeedRoom`.
+    /// - `TooLarge` if the value can never fit.
+    /// - `Full` if memory is exhausted. A retry may succeed while other values are being received.
+    /// - `NeedRoom` if another shard must evict first.
     pub fn begin_large(
         &mut self,
         ns: NamespaceId,
@@ -103,14 +109,16 @@ impl Shard {
         self.writer((ns, value_len, coming), now, log)
     }
 
-    /// Makes room for more of a value than was announced: at least `len` bytes of it, and up to a page beyond, so that a value
-    /// of unknown length is grown once for each of its pages. What remains at its end is given back by
-    /// [`LargeWriter::truncate`]. Before a value is stored that has come [whole](Coming::Whole), this finds the room again that
-    /// was made when it was announced, and that others may have taken since. `writer` is of this shard.
+    /// Extends `writer`, which must belong to this shard, to at least `len` bytes.
+    ///
+    /// The length is rounded up to a page, so a value of unknown length grows once per page.
+    /// [`LargeWriter::truncate`] releases the excess. For a value that has arrived
+    /// [whole](Coming::Whole), this also frees quota for the entire value, because other writes may
+    /// have used the quota that was freed when it was announced.
     ///
     /// # Errors
     ///
-    /// Those of [`Shard::begin_large`]; the writer is as it was.
+    /// The same as [`Shard::begin_large`]. The writer is unchanged.
     pub fn grow_large(
         &mut self,
         ns: NamespaceId,
@@ -133,8 +141,10 @@ impl Shard {
         Ok(())
     }
 
-    /// The longest value that the space at `space_idx` can ever take: what is left of its quota beside its tables and a few
-    /// segments, and of what all values in flight may take.
+    /// Returns the maximum value length for the namespace at `space_idx`.
+    ///
+    /// A value must fit in the quota that remains after the directory and a few segments, and
+    /// within the limit on incoming values.
     fn value_len_max(&self, space_idx: Option<usize>) -> usize {
         let common = &self.common;
         let own = Space::fixed_charge(&common.geometry) + EVACUATIONS_MAX * common.seg_bytes();
@@ -154,8 +164,8 @@ impl Shard {
         Ok(LargeWriter::new(Arc::clone(&self.common.budget), self.common.idx, len))
     }
 
-    /// A writer of an entry's value that its primary has, and this backup gets whatever limits it would set itself: room was
-    /// made beforehand.
+    /// Creates a writer for a replicated value. The primary has already accepted the value, so this
+    /// node's own length and in-flight limits do not apply. The caller has freed memory in advance.
     fn copy_writer(&mut self, len: usize) -> Result<LargeWriter, UpdateError> {
         let charge = large::charge_of(len);
         if !self.common.take_pages(charge, BudgetClass::Backup) {
@@ -165,7 +175,8 @@ impl Shard {
         Ok(LargeWriter::new(Arc::clone(&self.common.budget), self.common.idx, len))
     }
 
-    /// Takes `charge` bytes of pages for a value that is or becomes `len` bytes long, and counts them as being written.
+    /// Charges `charge` bytes of pages for a value with a total length of `len`, and registers them
+    /// as being written.
     fn take_pages(
         &mut self,
         (ns, len, coming): (NamespaceId, usize, Coming),
@@ -185,7 +196,8 @@ impl Shard {
         if !self.common.budget.begin_writing(charge, most) {
             return Err(UpdateError::Full { retry: true });
         }
-        // So many give what it fills when nothing in them is kept; those before them are judged.
+        // The last `forced` evacuations drop everything, which frees enough for the value. Earlier
+        // ones apply the normal policy.
         let room = coming.room(len, charge);
         let forced = room.div_ceil(self.common.seg_bytes());
         let taken = self.with_room(now, log, (KEPT_FOR_ITEM, forced), |shard| {
@@ -223,7 +235,8 @@ impl Shard {
         space.shrink_table(&mut self.common, table_idx, target.at.fragment());
     }
 
-    /// Makes room in the table, the handles and the log; returns the space and where the item goes.
+    /// Reserves capacity for an item in the table, the handle table and the log, evicting if
+    /// necessary. Returns the index of the namespace's store.
     fn prepare(
         &mut self,
         target: Target<'_>,
@@ -242,7 +255,7 @@ impl Shard {
             let Some(idx) = shard.space_idx(target.ns, purse) else {
                 return Err((None, Want::Engine));
             };
-            // What was there may have had to make room itself.
+            // The existing entry may itself have been evicted by an earlier attempt.
             let is_new = is_new || shard.find(target).is_none();
             let common = &mut shard.common;
             let space = &mut shard.spaces[idx];
@@ -271,7 +284,8 @@ impl Shard {
         })
     }
 
-    /// The queue and credit of a write, and whether its key is new. Nothing is noted: the write may have to be repeated.
+    /// Returns the queue and credit for a write, and whether its key is new. Changes no state,
+    /// because the write may have to be retried.
     fn queue_of(
         &mut self,
         target: Target<'_>,
@@ -295,7 +309,7 @@ impl Shard {
         }
     }
 
-    /// Notes a write that has its room: its size, and that its key is back.
+    /// Updates the mean entry size and removes the key's ghost, once an insert has its memory.
     fn note_new(&mut self, space_idx: usize, target: Target<'_>, len: u64) {
         let space = &mut self.spaces[space_idx];
         space.note_size(len);
@@ -355,9 +369,11 @@ impl Shard {
         self.put_large(target, draft, writer, log)
     }
 
-    /// Writes plain bytes over the entry of `key` that `probe` found, if it is still there, has no deadline, and a value of the
-    /// same length: what most writes are. Nothing is looked up, allocated or moved. `None`: nothing was done,
-    /// and [`Shard::update`] does it.
+    /// Fast path for the most common write: overwrites the plain value that `probe` found in place,
+    /// without a lookup or an allocation.
+    ///
+    /// The entry must still exist, have no deadline and hold a value of the same length. Otherwise
+    /// this returns `None` and changes nothing, and the caller falls back to [`Shard::update`].
     #[inline]
     pub fn replace<L: Log>(
         &mut self,
@@ -370,7 +386,7 @@ impl Shard {
         let is_primary = self.common.role(probe.at.slot) == Role::Primary;
         let space = self.spaces.get_mut(probe.space_idx).filter(|space| space.ns == ns)?;
         let table = &mut space.tables[probe.table_idx];
-        // The lock was let go since the probe: what counts is what the table says now.
+        // The lock was released since the probe, so read the table entry again.
         let word = table.word(idx, probe.at.fragment())?;
         let location = word.location();
         let is_at_home = is_primary || space.segs[location.seg()].queue == Queue::Backup;
@@ -391,8 +407,11 @@ impl Shard {
         Some(version)
     }
 
-    /// Adds a small value to a backup slot, if its key is new and both the table and the open segment have room: what most entries
-    /// are that fill a copy. Nothing is allocated or moved. `None`: nothing was done, and [`Shard::update`] does it.
+    /// Fast path for syncing a replica: inserts a new key with a small value into a backup slot,
+    /// without allocating or moving anything.
+    ///
+    /// The table and the open segment must have spare capacity. Otherwise this returns `None` and
+    /// changes nothing, and the caller falls back to [`Shard::update`].
     #[inline]
     pub fn add_copy<L: Log>(
         &mut self,
@@ -426,8 +445,8 @@ impl Shard {
         Some(version)
     }
 
-    /// Writes over the entry that was found, if the new content has its shape and length: nothing is
-    /// allocated, moved or looked up.
+    /// Overwrites the existing item in place if the new one has the same layout, length and TTL
+    /// class. Needs no allocation or further lookup.
     #[inline]
     fn overwrite(
         &mut self,
@@ -547,7 +566,7 @@ impl Shard {
             log.append(target.ns, target.at.slot, change);
             return Ok(Outcome::Touched);
         }
-        // The item has no room for the deadlines: it is written anew, under its version.
+        // The header has no field for the new deadlines, so rewrite the item and keep its version.
         let copy: Box<[u8]> = bytes[..Item::new(bytes).len()].into();
         let item = Item::new(&copy);
         let handle = item.is_large().then(|| item.handle());
@@ -581,7 +600,7 @@ impl Shard {
     }
 }
 
-/// The class of an entry with these deadlines in this shard.
+/// Returns the TTL class that this shard uses for the given deadlines.
 #[inline]
 fn class_in(common: &Common, now: UnixTime, deadlines: Deadlines) -> u8 {
     if deadlines.hard.is_none() { 0 } else { class_of(deadlines.hard, now, common.is_coarse) }

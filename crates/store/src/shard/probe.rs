@@ -1,8 +1,11 @@
-//! A look-up in steps, so that the cache misses of many look-ups overlap (ENGINE.md 12, "Batched look-up"; the method
-//! is group prefetching: Chen and others, "Improving Hash Join Performance through Prefetching", ICDE 2004).
+//! Staged lookups, which let the cache misses of many lookups overlap.
 //!
-//! A step reads what was fetched and finds what the next one will read; [`Search::fetch`] and [`Probe::fetch`] have that
-//! fetched. The caller, who holds the locks of all shards concerned, does each for all its keys before the next.
+//! The technique is group prefetching (Chen et al., "Improving Hash Join Performance through
+//! Prefetching", ICDE 2004). See "Batched lookups" in docs/design/engine.md.
+//!
+//! Each stage reads prefetched memory and computes the address that the next stage needs.
+//! [`Search::fetch`] and [`Probe::fetch`] prefetch that address. The caller holds the locks of all
+//! shards involved and runs each stage for all of its keys before it starts the next.
 
 use ringhold_types::id::NamespaceId;
 use ringhold_types::prefetch::{Hint, prefetch};
@@ -14,29 +17,30 @@ use crate::hash::KeyHash;
 use crate::namespace::Space;
 use crate::table::{FREQ_MAX, Run, Table, TableEntry};
 
-/// A look-up under way: what the next step reads.
+/// The intermediate state of a staged lookup.
 #[derive(Clone, Copy, Debug)]
 pub struct Search<'s> {
     fragment: u32,
-    /// What has the items.
+    /// The namespace store that holds the items.
     space: &'s Space,
-    /// The table of the slot.
+    /// The table of the key's slot.
     table: &'s Table,
-    /// Where the key's word is or would be.
+    /// The table entries starting at the key's home position.
     run: Run<'s>,
 }
 
 impl Search<'_> {
-    /// The second step: where the key's word is or would be.
+    /// Stage two: locates the key's home position in the table.
     #[inline(always)]
     pub fn find_words(&mut self) {
         self.run = self.table.run(self.fragment);
     }
 
-    /// Has the processor fetch those words.
+    /// Prefetches the table entries at the key's home position.
     ///
-    /// To be called for all look-ups in a loop that does nothing else: a processor runs only some two hundred instructions ahead of
-    /// a load that it waits for, so only misses that stand close together overlap.
+    /// Call this for all lookups in a loop that does nothing else. A CPU runs only about two
+    /// hundred instructions past a stalled load, so cache misses overlap only if they are close
+    /// together.
     #[inline]
     pub fn fetch(&self) {
         if let Some(words) = self.run.hint() {
@@ -45,7 +49,8 @@ impl Search<'_> {
         }
     }
 
-    /// The third step: the word, and where its item is. `probe` is what [`Shard::search`] gave with this search.
+    /// Stage three: finds the table entry and the address of its item. `probe` must come from the
+    /// same [`Shard::search`] call as this search.
     #[inline(always)]
     pub fn find(&self, probe: &mut Probe) {
         probe.found = self.run.find(self.fragment, |_| true);
@@ -53,31 +58,32 @@ impl Search<'_> {
     }
 }
 
-/// What a look-up in steps has found. It holds while the shard's lock is held; after that it says where to look first.
+/// The result of a staged lookup. It is valid while the shard's lock is held, and only a hint
+/// afterward.
 #[derive(Clone, Copy, Debug)]
 pub struct Probe {
     pub(super) at: KeyHash,
     pub(super) space_idx: usize,
     pub(super) table_idx: usize,
-    /// The first word with the key's fragment, and its index.
+    /// The index and value of the first table entry with the key's fragment.
     pub(super) found: Option<(usize, TableEntry)>,
-    /// Where the item of that word is.
+    /// Prefetch hint for the item that this table entry points to.
     item: Option<Hint>,
 }
 
 impl Probe {
-    /// A look-up of nothing.
+    /// A placeholder probe that has found nothing.
     pub const NONE: Self =
         Self { at: KeyHash::NONE, space_idx: usize::MAX, table_idx: 0, found: None, item: None };
 
-    /// The slot and hash that are looked up.
+    /// Returns the slot and hash of the key being looked up.
     #[inline]
     #[must_use]
     pub const fn at(&self) -> KeyHash {
         self.at
     }
 
-    /// Has the processor fetch the item, in a loop like that of [`Search::fetch`].
+    /// Prefetches the item. Call this in a tight loop, like [`Search::fetch`].
     #[inline]
     pub fn fetch(&self) {
         if let Some(item) = self.item {
@@ -86,10 +92,10 @@ impl Probe {
     }
 }
 
-/// The lines of an item that are fetched, by their distance from its start in bytes: entries of usual size have no more.
+/// Byte offsets of the cache lines to prefetch for an item. They cover an entry of typical size.
 const ITEM_LINES: [usize; 3] = [0, 64, 128];
 
-/// Has an item fetched.
+/// Prefetches the first cache lines of an item.
 #[inline]
 pub(super) fn fetch_lines(item: Hint) {
     for line in ITEM_LINES {
@@ -97,12 +103,13 @@ pub(super) fn fetch_lines(item: Hint) {
     }
 }
 
-/// How far from its home a word is looked for in fetched memory, in words: most stand no farther, and what lies on the
-/// line of the home costs nothing more.
+/// Number of table entries past the home position that are prefetched. Most entries are within this
+/// distance, and those on the same cache line as the home position cost nothing extra.
 const RUN_LEN: usize = 5;
 
 impl Shard {
-    /// The first step: where the slot's table is. There is no search when the namespace has no entries here.
+    /// Stage one: locates and prefetches the slot's table. Returns no [`Search`] if the namespace
+    /// has no storage in this shard.
     #[inline(always)]
     #[must_use]
     pub fn search(&self, ns: NamespaceId, at: KeyHash) -> (Probe, Option<Search<'_>>) {
@@ -117,15 +124,15 @@ impl Shard {
         (Probe { at, space_idx, table_idx, ..Probe::NONE }, Some(search))
     }
 
-    /// The namespace of what is looked up; `None` when it has no entries here.
+    /// Returns the namespace of `probe`, or `None` if it has no storage in this shard.
     #[inline]
     #[must_use]
     pub fn namespace_of(&self, probe: &Probe) -> Option<NamespaceId> {
         self.spaces.get(probe.space_idx).map(|space| space.ns)
     }
 
-    /// The last step for most reads: the value of `key`, and it counts as a hit. `None` when more has to be looked at
-    /// ([`Shard::finish`]).
+    /// Final stage, fast path: returns the plain value of `key` and counts a hit. On `None`, the
+    /// caller must fall back to [`Shard::finish`].
     #[inline(always)]
     #[must_use]
     pub fn finish_plain(&self, probe: &Probe, key: &[u8], now: UnixTime) -> Option<&[u8]> {
@@ -133,14 +140,14 @@ impl Shard {
         let (idx, word) = probe.found?;
         let item = space.item(word.location());
         let value = item.plain_value_of(key).filter(|_| !item.is_expired(now))?;
-        // A key that is read all the time has them all: its table need not be looked up.
+        // A hot key already has the maximum frequency, so its table need not be accessed again.
         if word.freq() < FREQ_MAX {
             space.tables[probe.table_idx].bump(idx);
         }
         Some(value)
     }
 
-    /// The last step: what [`Shard::lookup`] of `key` answers.
+    /// Final stage: returns the same result as [`Shard::lookup`] for `key`.
     #[inline]
     #[must_use]
     pub fn finish(&self, probe: &Probe, key: &[u8], now: UnixTime) -> Lookup<'_> {
@@ -148,7 +155,8 @@ impl Shard {
         let Some((idx, word)) = probe.found else { return Lookup::Miss };
         let item = space.item(word.location());
         if item.is_large() || item.key() != key {
-            // A large value's key is not in its item; or another key of the same fragment stands first.
+            // Either the item is large and does not contain its key, or another key has the same
+            // fragment. Fall back to a full lookup.
             return self.lookup(space.ns, key, probe.at, now);
         }
         if item.is_expired(now) {

@@ -1,7 +1,7 @@
-//! Every promise of a shard's structures, recounted from the items up.
+//! Exhaustive consistency checks of a shard, recomputed from its items.
 //!
-//! [`Shard::check_invariants`] goes from the tables to the items; this goes from the segments to the tables, so that
-//! what neither points to is found as well.
+//! [`Shard::check_invariants`] walks from the tables to the items. These checks walk from the
+//! segments to the tables, so they also find items that nothing points to.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -16,14 +16,17 @@ use crate::segment::{CLASSES, Queue, State};
 use crate::table::Location;
 
 impl Shard {
-    /// The numbers of segments of all spaces, free ones included.
+    /// Returns the number of segment ids in all namespaces, including free ids.
     pub(crate) fn segments(&self) -> usize {
         self.spaces.iter().map(|space| space.segs.len()).sum()
     }
 
-    /// Of each sealed segment of entries with a time to live, but backups': how many of 256 parts hold entries that are
-    /// expired and still there, by bytes of the log or with their values' own, whichever is more, and in how many milliseconds
-    /// the last of its entries dies. O(bytes of the shard).
+    /// Returns two numbers for each sealed segment of a TTL class outside the Backup queue. O(bytes
+    /// in the shard).
+    ///
+    /// - The share that has expired but is not reclaimed, in 256ths. This is the greater of the
+    ///   shares by log bytes and by bytes including large values.
+    /// - The milliseconds until the segment's last entry expires.
     pub(crate) fn expired_parts(&self, now: UnixTime) -> Vec<(u64, u64)> {
         let mut parts = Vec::new();
         for space in &self.spaces {
@@ -60,7 +63,8 @@ impl Shard {
         parts
     }
 
-    /// Asserts what [`Shard::check_invariants`] does and that both directions agree; O(bytes of the shard).
+    /// Runs [`Shard::check_invariants`] and asserts that the segments and the tables agree. O(bytes
+    /// in the shard).
     pub(crate) fn check_deeply(&self) {
         self.check_invariants();
         for space in &self.spaces {
@@ -78,7 +82,7 @@ impl Shard {
     }
 }
 
-/// Every segment is in exactly one place, and the counts over all of them are right.
+/// Asserts that every segment is in exactly one list and that the segment counters are correct.
 fn check_segments(space: &Space) {
     let mut ids = BTreeSet::new();
     let mut once = |id: u32, state: State| {
@@ -113,7 +117,8 @@ fn check_segments(space: &Space) {
     assert_eq!(u64::try_from(ttl).expect("a count"), space.ttl_segs, "they are counted");
 }
 
-/// Every item is whole, and those that a word points to are what the words, the bounds and the sums say.
+/// Asserts that every item is well formed, and that the indexed items match the tables, the
+/// deadline bounds and the counters.
 fn check_items(common: &Common, space: &Space) {
     let (mut entries, mut large_count) = (0, 0);
     let mut large_bytes = [0; 3];
@@ -153,7 +158,7 @@ fn check_items(common: &Common, space: &Space) {
     assert_eq!(large_count, space.handles.iter().count(), "every handle has its item");
 }
 
-/// Whether the table of the item's slot has a word for it, under its key's fragment.
+/// Returns whether a table entry with the fragment of the item's key points to `location`.
 fn is_found(
     common: &Common,
     space: &Space,

@@ -1,4 +1,4 @@
-//! One array of words in robin-hood order.
+//! One part of a table: a single array of entries in Robin Hood order.
 
 use alloc::boxed::Box;
 use alloc::vec::Vec;
@@ -11,32 +11,35 @@ use crate::hash::FRAGMENT_BITS;
 
 /// Up to this capacity a part is a dense sorted array.
 const DENSE_CAP: u32 = 8;
-/// Bytes charged for the allocation of a part beside its words.
+/// Allocator overhead charged per part, in bytes.
 const ALLOC_CHARGE: u64 = 16;
-/// The words that are compared at once: nearly all stand nearer to their homes.
+/// Number of entries compared at once. Nearly all entries are closer than this to their home
+/// position.
 const GROUP_LEN: usize = 4;
-/// A part of this depth is split no further: its words share nearly all of what tells them apart.
+/// Depth at which a part no longer splits, because its entries already share nearly all fragment
+/// bits.
 const DEPTH_MAX: u32 = 20;
 
-/// The words from where a fragment is looked up first.
+/// The entries of a part, starting at a fragment's home position.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Run<'t> {
     words: &'t [AtomicU64],
-    /// The index of the first.
+    /// Table index of the first entry.
     idx: usize,
 }
 
 impl Run<'_> {
-    /// No words.
+    /// A run with no entries.
     pub(crate) const EMPTY: Self = Self { words: &[], idx: 0 };
 
-    /// Where the first one is, if there is any.
+    /// Returns a prefetch hint for the first entry, if there is one.
     #[inline(always)]
     pub(crate) fn hint(self) -> Option<Hint> {
         self.words.first().map(Hint::of)
     }
 
-    /// The first word of `fragment` that `matches`, and its index. The words of one fragment are neighbours.
+    /// Returns the index and value of the first entry that has `fragment` and satisfies `matches`.
+    /// Entries with the same fragment are adjacent.
     #[inline(always)]
     pub(crate) fn find(
         self,
@@ -57,40 +60,42 @@ impl Run<'_> {
     }
 }
 
-/// One array of words: a slot's whole table, or those whose fragments begin with the same `depth` bits.
+/// An array of table entries whose fragments share their first `depth` bits. At depth 0 it is a
+/// slot's whole table.
 #[derive(Debug, Default)]
 pub(super) struct Part {
     words: Box<[AtomicU64]>,
     cap: u32,
-    /// The number of words, and above them the depth.
+    /// The entry count in the low bits and the depth in the high bits.
     len_depth: u32,
 }
 
-/// A part has at most so many places, the tail aside: no rebuild moves more words (G5 of the design).
+/// Maximum capacity of a part, excluding overflow positions. This bounds the entries that one
+/// rebuild moves (guarantee G5 in docs/design/engine.md).
 pub(super) const PART_CAP_MAX: u32 = 32 * 1024;
-/// The most words of a part with so many places.
+/// Maximum number of entries in a part of that capacity.
 pub(super) const PART_LEN_MAX: u32 = PART_CAP_MAX / 8 * 7;
 const LEN_BITS: u32 = 24;
 
 impl Part {
-    /// A part without words.
+    /// Creates an empty part of the given depth.
     pub(super) fn empty(depth: u32) -> Self {
         Self { words: Box::default(), cap: 0, len_depth: depth << LEN_BITS }
     }
 
-    /// The number of words.
+    /// Returns the number of entries.
     #[inline]
     pub(super) fn len(&self) -> u32 {
         self.len_depth & ((1 << LEN_BITS) - 1)
     }
 
-    /// How many leading bits all its fragments share.
+    /// Returns the number of leading bits that all fragments in the part share.
     #[inline]
     pub(super) fn depth(&self) -> u32 {
         self.len_depth >> LEN_BITS
     }
 
-    /// The bytes charged for it.
+    /// Returns the bytes charged for the part.
     pub(super) fn charge(&self) -> u64 {
         charge_of(self.words.len())
     }
@@ -100,36 +105,40 @@ impl Part {
         if self.cap <= DENSE_CAP { 0 } else { home(fragment, self.depth(), self.cap) }
     }
 
-    /// The words from where `fragment` is looked up first; `base` is what the indexes of this part's words begin with.
+    /// Returns the entries starting at the home position of `fragment`. `base` is the table index
+    /// of this part's first position.
     #[inline(always)]
     pub(super) fn run(&self, fragment: u32, base: usize) -> Run<'_> {
         let home = self.home(fragment);
         Run { words: self.words.get(home..).unwrap_or_default(), idx: base | home }
     }
 
-    /// The word at `idx`; 0 when the place is empty, `None` when there is none.
+    /// Returns the entry at `idx`, which is 0 if the position is empty, or `None` if `idx` is out
+    /// of bounds.
     #[inline]
     pub(super) fn word(&self, idx: usize) -> Option<TableEntry> {
         self.words.get(idx).map(|word| TableEntry(word.load(Relaxed)))
     }
 
-    /// Counts a hit on the word at `idx`; the word is not written when it has them all.
+    /// Increments the frequency of the entry at `idx`. Skips the write if the frequency is at its
+    /// maximum.
     #[inline]
     pub(super) fn bump(&self, idx: usize) {
-        // As it is now: hits since it was found count, here and of others.
+        // Reload the entry, so that hits recorded by this or other threads since the lookup are
+        // kept.
         let word = TableEntry(self.words[idx].load(Relaxed));
         if word.freq() < FREQ_MAX {
             self.words[idx].store(word.hit().0, Relaxed);
         }
     }
 
-    /// Replaces the word at `idx` by one of the same fragment.
+    /// Replaces the entry at `idx` with one that has the same fragment.
     #[inline]
     pub(super) fn set(&mut self, idx: usize, word: TableEntry) {
         *self.words[idx].get_mut() = word.0;
     }
 
-    /// Whether one more word of `fragment` can be inserted as the table is.
+    /// Returns whether an entry with `fragment` can be inserted without growing the part.
     pub(super) fn has_room(&self, fragment: u32) -> bool {
         if self.cap <= DENSE_CAP {
             return self.len() < self.cap;
@@ -138,7 +147,8 @@ impl Part {
             && self.words[self.home(fragment)..].iter().any(|word| word.load(Relaxed) == 0)
     }
 
-    /// Inserts `word`, behind those of equal fragment. False when there is no room.
+    /// Inserts an entry after any others with the same fragment. Returns false if there is no
+    /// capacity.
     pub(super) fn insert(&mut self, word: TableEntry) -> bool {
         let fragment = word.fragment();
         let home = self.home(fragment);
@@ -151,7 +161,7 @@ impl Part {
                 self.len_depth += 1;
                 return true;
             }
-            // Everything from the first greater fragment on moves right by one.
+            // Shift all entries from the first greater fragment onward one position to the right.
             if carried != word.0 || TableEntry(*place).fragment() > fragment {
                 core::mem::swap(place, &mut carried);
             }
@@ -159,7 +169,7 @@ impl Part {
         unreachable!("room was checked before an insert")
     }
 
-    /// Removes the word at `idx`.
+    /// Removes the entry at `idx` and shifts the displaced entries after it back by one.
     pub(super) fn remove(&mut self, mut idx: usize) {
         loop {
             let next = self
@@ -176,10 +186,12 @@ impl Part {
         self.len_depth -= 1;
     }
 
-    /// The plan of a larger part that has room for one more word of `fragment`; `None` when it has to be split.
+    /// Plans a larger part with capacity for one more entry with `fragment`. Returns `None` if the
+    /// part must be split instead.
     pub(super) fn plan_growth(&self, fragment: u32) -> Option<Plan> {
         let mut cap = if self.cap == 0 { 2 } else { cap_after(self.cap) };
-        // The first capacity of a part that is no longer dense would be full at once.
+        // Skip capacities that would be full immediately, such as the first one above the dense
+        // range.
         while cap > DENSE_CAP && (self.len() + 1) * 8 > cap * 7 {
             cap = cap_after(cap);
         }
@@ -187,7 +199,8 @@ impl Part {
         may_grow.then(|| self.plan(cap, Some(fragment)))
     }
 
-    /// The plan of a part that has room for `len` words, [`PART_LEN_MAX`] at most; `None`: this one has.
+    /// Plans a part with capacity for `len` entries, where `len` is at most [`PART_LEN_MAX`].
+    /// Returns `None` if this part is large enough.
     pub(super) fn plan_reserve(&self, len: u32) -> Option<Plan> {
         let mut cap = self.cap.max(2);
         while len > if cap <= DENSE_CAP { cap } else { cap * 7 / 8 } {
@@ -196,7 +209,7 @@ impl Part {
         (cap > self.cap).then(|| self.plan(cap, None))
     }
 
-    /// The plan of a part of these words in order, with room to grow.
+    /// Plans a part for the given sorted entries, with spare capacity.
     pub(super) fn plan_of(words: &[TableEntry], depth: u32) -> Plan {
         let len = u32::try_from(words.len()).expect("a part is short");
         let mut cap = 2;
@@ -211,11 +224,12 @@ impl Part {
             at = home(word.fragment(), depth, cap).max(at) + 1;
         }
         let tail = tail_of(cap);
-        // At least one place is free behind all words, so that another word has room wherever it belongs.
+        // Keep a free position after the last entry, so that one more insert succeeds for any
+        // fragment.
         Plan { cap, words: ((cap + tail) as usize).max(at + 1) }
     }
 
-    /// A part of these words in order, as planned.
+    /// Builds a part from sorted entries according to `plan`.
     pub(super) fn build(words: impl Iterator<Item = TableEntry>, depth: u32, plan: Plan) -> Self {
         let mut places = Vec::with_capacity(plan.words);
         places.resize_with(plan.words, || AtomicU64::new(0));
@@ -230,20 +244,21 @@ impl Part {
         Self { words: places.into_boxed_slice(), cap: plan.cap, len_depth: depth << LEN_BITS | len }
     }
 
-    /// At least so many places a smaller part has, if this one is far from full; O(1).
+    /// Returns a lower bound on the positions after shrinking, or `None` if the part is not
+    /// oversized. O(1).
     pub(super) fn shrunk_len(&self) -> Option<usize> {
         self.shrunk_cap().map(|cap| cap as usize)
     }
 
-    /// The plan of a smaller table, if this one is far from full.
+    /// Plans a smaller part, if this one is oversized.
     pub(super) fn plan_shrinking(&self) -> Option<Plan> {
         self.shrunk_cap().map(|cap| self.plan(cap, None))
     }
 
-    /// The least capacity that is not soon outgrown: entries come and go, and a table that had a few more once is not to stay
-    /// large for that.
+    /// Returns the smallest lower capacity that the part would not soon outgrow, if any. Entry
+    /// counts fluctuate, and a part should not stay large because of a brief peak.
     fn shrunk_cap(&self) -> Option<u32> {
-        // Some words beyond that, or a table whose entries come and go would be rebuilt all the time.
+        // Leave a few spare positions, or a fluctuating entry count would cause constant rebuilds.
         let spare = 2 + (self.len() / 16).min(6);
         let is_ample = |cap: &u32| (self.len() + spare) * 32 <= cap * 27;
         let smaller = |cap: &u32| (*cap > 2).then(|| cap_before(*cap)).filter(is_ample);
@@ -270,12 +285,13 @@ impl Part {
         Plan { cap, words: ((cap + tail) as usize).max(at) }
     }
 
-    /// Moves the words to an array as planned. No item is touched.
+    /// Moves the entries to a new array according to `plan`, without reading any item.
     pub(super) fn rebuild(&mut self, plan: Plan) {
         *self = Self::build(self.iter(0), self.depth(), plan);
     }
 
-    /// The words from fragment `from` on, in order; `from` has the bits that the part shares, or is 0.
+    /// Iterates over the entries in order, starting at fragment `from`, which must be 0 or have
+    /// this part's prefix.
     pub(super) fn iter(&self, from: u32) -> impl Iterator<Item = TableEntry> {
         let words = self.words.get(self.home(from)..).unwrap_or(&[]);
         words
@@ -306,7 +322,7 @@ impl Part {
     }
 }
 
-/// The shape of a part to be built.
+/// The dimensions of a part to be built.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Plan {
     cap: u32,
@@ -314,12 +330,12 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// The number of its places.
+    /// Returns the number of positions, including overflow positions.
     pub(super) fn words(self) -> usize {
         self.words
     }
 
-    /// The bytes that the part will be charged.
+    /// Returns the bytes that the new part will be charged.
     pub(super) fn charge(self) -> u64 {
         charge_of(self.words)
     }
@@ -329,41 +345,44 @@ fn charge_of(words: usize) -> u64 {
     if words == 0 { 0 } else { u64::try_from(words * 8).unwrap_or(u64::MAX) + ALLOC_CHARGE }
 }
 
-/// How many of these words, which stand from the home of `fragment` on, have a lesser one. Behind an empty place none has.
+/// Counts the entries with a fragment less than `fragment` in a group that starts at its home
+/// position. No such entry follows an empty position.
 ///
-/// There is no branch in it: how far a word stands from its home cannot be guessed, and a processor that guesses wrong does not
-/// begin the next look-up while this one waits for memory.
+/// The code is branchless. An entry's distance from its home is unpredictable, and a misprediction
+/// would keep the CPU from starting the next lookup while this one waits for memory.
 #[inline]
 fn lesser(group: &[AtomicU64; GROUP_LEN], fragment: u32) -> usize {
-    // An empty place is the greatest word, less one.
+    // Subtracting 1 wraps an empty position to the maximum value, so that it is never counted.
     let end = TableEntry::new(fragment, 0, Location::NONE).0.saturating_sub(1);
     group.iter().map(|word| usize::from(word.load(Relaxed).wrapping_sub(1) < end)).sum()
 }
 
-/// Where a word of `fragment` belongs in a part of this depth: by the bits behind those that the part shares.
+/// Returns the home position of `fragment`, computed from the bits after the part's shared prefix.
 #[inline]
 fn home(fragment: u32, depth: u32, cap: u32) -> usize {
     let own = fragment << depth & ((1 << FRAGMENT_BITS) - 1);
     ((u64::from(own) * u64::from(cap)) >> FRAGMENT_BITS & 0xFFFF_FFFF) as usize
 }
 
-/// The places behind those that are homes, for the words that are moved there: few more are ever needed where 7 of 8 places
-/// are taken, and a table that needs one is enlarged.
+/// Returns the number of overflow positions after the last home position. More are rarely needed at
+/// a load factor of 7/8, and the table grows if they run out.
 fn tail_of(cap: u32) -> u32 {
     (cap / 32 + 2).min(cap / 64 + 4).min(32)
 }
 
-/// The capacity after `cap`: even numbers up to 32, then 8 to 15 times powers of two (docs/decisions/0031).
+/// Returns the next larger capacity. Capacities are the even numbers up to 32, then 8 to 15 times a
+/// power of two (docs/design/engine.md).
 fn cap_after(cap: u32) -> u32 {
     cap + step_of(cap)
 }
 
-/// The capacity before `cap`, which is over 2.
+/// Returns the next smaller capacity. `cap` must be greater than 2.
 fn cap_before(cap: u32) -> u32 {
     cap - step_of(cap - 1)
 }
 
-/// From one capacity to the next, where `cap` is the lower one or between the two.
+/// Returns the step between two consecutive capacities, where `cap` is the lower one or lies
+/// between them.
 fn step_of(cap: u32) -> u32 {
     ((1 << cap.ilog2()) / 8).max(2)
 }

@@ -1,4 +1,4 @@
-//! The work of a call is bounded (G5 of the design), whatever the call, the entries and the log are.
+//! Tests that the work of every call is bounded (guarantee G5 in docs/design/engine.md).
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -15,18 +15,20 @@ use crate::budget::{EngineConfig, Geometry};
 use crate::entry::Decision;
 use crate::shard::{EVACUATIONS_MAX, Work};
 
-/// The most words that a call moves to other tables.
+/// Maximum number of table entries that one call moves.
 const WORDS_MAX: u64 = 32 * 1024;
-/// The most bytes that a call copies beyond what it brings, unless a segment is longer.
+/// Maximum bytes that one call copies in addition to the caller's data, unless a segment is larger.
 const COPIED_MAX: u64 = 64 * 1024;
 
-/// Asserts the bounds of one call. Where some entries have to be kept (`is_kept`), they are copied whatever they are, and an
-/// evacuation may find no room for a copy, stop, and leave it to another space's.
+/// Asserts that one call stayed within its work limits.
+///
+/// `is_kept` means that some entries may not be removed. Those are always copied, and an evacuation
+/// may run out of memory and be followed by one in another namespace.
 pub(super) fn check(geometry: &Geometry, call: Call, is_kept: bool, work: Work) {
     let seg_bytes = u64::try_from(geometry.seg_len).expect("a length");
     let (evacuations, copied) = match call {
         Call::Update | Call::Tick | Call::Configure => (EVACUATIONS_MAX, COPIED_MAX),
-        // What the caller brings takes its room as well (docs/decisions/0023).
+        // A large value raises the limits in proportion to its size (docs/design/engine.md).
         Call::Large { charge } => {
             let filled = charge.div_ceil(seg_bytes);
             (EVACUATIONS_MAX + filled + filled / 2, COPIED_MAX + charge / 2)
@@ -38,7 +40,7 @@ pub(super) fn check(geometry: &Geometry, call: Call, is_kept: bool, work: Work) 
     assert!(work.evacuations <= evacuations, "{call:?}: {work:?}, at most {evacuations}");
     assert!(work.bytes_moved <= work.evacuations * seg_bytes, "{call:?}: {work:?}");
     assert!(work.words_moved <= WORDS_MAX, "{call:?}: {work:?}");
-    // Segments are evacuated whole.
+    // A segment is always evacuated whole, so the copy limit is at least one segment.
     let copied = copied.max(seg_bytes);
     assert!(is_kept || work.bytes_moved <= copied, "{call:?}: {work:?}, at most {copied}");
 }
@@ -47,7 +49,7 @@ fn slot_of(tag: u64) -> Slot {
     Slot::of_key(format!("{tag}").as_bytes())
 }
 
-/// An engine of real segments that is full, and small values, some of them of entries that expire together.
+/// A fixture that fills an engine with realistically sized segments.
 struct Full {
     world: World,
     prng: Prng,
@@ -57,13 +59,13 @@ impl Full {
     fn new() -> Self {
         let config = EngineConfig { limit: 8 << 20, cores: 1, value_len_max: None };
         let mut geometry = Geometry::new(&config).expect("the configuration is good");
-        // Long enough that four of them are more than a call may copy.
+        // With this size, four segments exceed the copy limit of a call.
         geometry.seg_len = 32 * KIB;
         geometry.large_len_min = geometry.seg_len / 4;
         Self { world: World::new(geometry), prng: Prng::new(1) }
     }
 
-    /// Keys of three slots of one shard, so that all room is made there.
+    /// Returns a key in one of three slots of shard 0, so that all eviction happens in that shard.
     fn key(&self, ns: u16, n: u64) -> Key {
         let is_there = |tag: &u64| self.world.geometry.shard_of(slot_of(*tag)) == 0;
         let tag = (0..).filter(is_there).nth(usize::try_from(n % 3).expect("an index"));
@@ -84,7 +86,7 @@ impl Full {
         self.world.put(key, &content).expect("there is room");
     }
 
-    /// The least quota of a namespace in one shard, in bytes.
+    /// Returns the minimum namespace quota for one shard, in bytes.
     fn quota_min(&self) -> u64 {
         let geometry = &self.world.geometry;
         geometry.quota_min() / u64::try_from(geometry.shards).expect("a count")
@@ -104,7 +106,8 @@ impl Full {
 fn calls_on_a_full_shard_do_no_more_than_they_may() {
     let mut full = Full::new();
     let idx = 0;
-    // Everything is hot, so that evictions copy nearly all they see; sizes differ, so that nothing is written in place.
+    // All entries are hot, so evacuations copy nearly everything. Varying sizes prevent in-place
+    // writes.
     for n in 0..60_000 {
         let name = full.prng.below(12_000);
         let key = full.key(0, name);
@@ -128,7 +131,7 @@ fn calls_on_a_full_shard_do_no_more_than_they_may() {
         while full.tick(idx) {}
     }
     assert!(full.evacuations("tick") >= EVACUATIONS_MAX, "a tick sweeps several segments");
-    // A quota far below what is there, and a limit.
+    // Lower the quota far below current usage, then lower the memory limit.
     let (now, quota) = (full.world.twin.now, full.quota_min());
     let mut calls = 0;
     while !full.world.call(idx, Call::Configure, |shard, twin| {
@@ -183,7 +186,7 @@ fn a_call_that_enlarges_a_table_makes_no_other_much_smaller() {
     let table_bytes = |full: &Full, tag: usize| {
         full.world.shards[0].slot_stats(NamespaceId(0), slot_of(tags[tag])).table_bytes
     };
-    // Two tables show how many words it takes until one is enlarged, and until one is made smaller.
+    // Use two tables to find the entry counts at which a table grows and shrinks.
     for n in 0..24_000 {
         put(&mut full, 0, n, None);
         put(&mut full, 1, n, None);
@@ -200,14 +203,16 @@ fn a_call_that_enlarges_a_table_makes_no_other_much_smaller() {
     }
     (0..grown).for_each(|n| delete(&mut full, 0, n));
     (0..shrunk).for_each(|n| delete(&mut full, 1, n));
-    // Two others are a word before that, and all that is in the second has expired.
+    // Bring two other tables to one entry short of those counts. All entries of the second one will
+    // expire.
     (0..grown - 1).for_each(|n| put(&mut full, 2, n, None));
     (0..24_000).for_each(|n| put(&mut full, 3, n, Some(5_000)));
     (shrunk + 1..24_000).for_each(|n| delete(&mut full, 3, n));
     assert_eq!([table_bytes(&full, 2), table_bytes(&full, 3)], before);
     while full.tick(0) {}
     full.world.twin.now.0 += 10_000;
-    // There is room for a smaller table at once, and for a larger one when something has gone.
+    // Leave enough memory to shrink a table immediately, but to grow one only after reclaiming
+    // entries.
     let free = full.world.budget.limit() - full.world.budget.used();
     full.world.charge(free - before[0]);
     full.world.most.clear();

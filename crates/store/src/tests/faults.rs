@@ -1,4 +1,5 @@
-//! What goes wrong: the budget refuses at every point, a caller's closure panics, the log keeps what should go.
+//! Fault injection tests: failed charges at every point, a panicking closure and a log that blocks
+//! removals.
 
 extern crate std;
 
@@ -18,7 +19,7 @@ use super::twin::Content;
 use super::world::{Call, Key, SMALL, World, bytes_of};
 use crate::entry::{Decision, Outcome, Role};
 
-/// A world in which so many bytes are left for all.
+/// Creates a harness with `left` bytes of free memory.
 fn world_of(left: u64) -> World {
     let mut world = World::new(SMALL);
     let charged = world.budget.limit() - world.budget.used() - left;
@@ -26,7 +27,7 @@ fn world_of(left: u64) -> World {
     world
 }
 
-/// Keys of one slot in each of two namespaces.
+/// Returns the nth key. All keys are in one slot and are spread over two namespaces.
 fn key(world: &World, n: u64) -> Key {
     let ns = NamespaceId(u16::from(n.is_multiple_of(5)));
     world.key(ns, format!("{{tag}}{n}").into_bytes())
@@ -44,7 +45,8 @@ fn content(world: &World, n: u64, len: usize) -> Content {
     }
 }
 
-/// What is done while the budget refuses once: all that takes memory, some of it under pressure. Every call may fail.
+/// Runs every operation that allocates memory, some under memory pressure. Any call may fail,
+/// because the test injects one failed charge.
 fn script(world: &mut World) {
     let slot = key(world, 0).at.slot;
     let idx = world.shard_of(slot);
@@ -104,7 +106,8 @@ fn script(world: &mut World) {
 
 #[test]
 fn nothing_is_lost_or_leaked_when_the_budget_refuses_at_any_point() {
-    // With room for all, then with memory full, where what is refused is mostly a segment.
+    // Run once with ample memory and once with full memory, where most failed charges are for
+    // segments.
     for left in [600 * 1024, 120 * 1024] {
         let mut nth = 0;
         loop {
@@ -114,7 +117,7 @@ fn nothing_is_lost_or_leaked_when_the_budget_refuses_at_any_point() {
             script(&mut world);
             world.check_all();
             let is_over = world.budget.refuse_in.swap(0, Relaxed) > 0;
-            // All goes on afterwards.
+            // The engine must still accept writes after the failure.
             let (key, content) = (key(&world, 1), content(&world, 1, 100));
             world.put(&key, &content).expect("there is room again");
             world.end();
@@ -166,7 +169,7 @@ fn log_that_often_keeps_entries_loses_none() {
         let slots: BTreeSet<Slot> = keys.iter().map(|key| key.at.slot).collect();
         let (mut stored, mut refused) = (0, 0);
         for _ in 0..3000 {
-            // Whether an entry may go is another thing with every call.
+            // Choose a new random set of slots whose entries may not be removed for every call.
             let odds = 1 + prng.below(8);
             world.twin.gates.clear();
             world.twin.gates.extend(slots.iter().filter(|_| prng.chance(odds, 8)));

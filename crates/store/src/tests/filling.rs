@@ -1,4 +1,4 @@
-//! A slot that is filled in the order of a scan, and one that has left.
+//! Tests of syncing a slot in scan order and of reclaiming a slot that has moved away.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -17,7 +17,7 @@ fn a_reserved_table_is_not_built_again_while_it_is_filled() {
             bench.shard.reserve(NS, bench.seed.key(part[0].as_bytes()), count);
             part.iter().for_each(|key| assert!(bench.put(key, b"v", None).is_ok()));
         }
-        // Once at most, for a part that has more than its share.
+        // An entry moves at most once, if its part receives more than its expected share.
         let moved = bench.shard.work().words_moved;
         assert!(moved <= count, "{moved} words of {count} were moved");
         let stats = bench.shard.slot_stats(NS, bench.seed.key(b"a").slot);

@@ -1,4 +1,4 @@
-//! Large values as they come in: what is charged for them, and when it is given back.
+//! Tests of receiving large values, and of charging and releasing their memory.
 
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -9,7 +9,7 @@ use super::{Bench, NS};
 use crate::entry::{Decision, Lookup, Outcome, Put, UpdateError, Value, ValueRef};
 use crate::large::{Coming, LargeWriter, PAGE_LEN};
 
-/// Stores what `writer` has received.
+/// Builds a put of the value in `writer`.
 fn put_of(writer: &mut Option<LargeWriter>) -> Put<'_> {
     Put {
         value: Value::Large(writer),
@@ -100,7 +100,7 @@ fn what_was_received_is_moved_to_its_place_in_a_longer_value() {
 fn what_is_added_to_a_value_finds_room_in_a_full_namespace() {
     let quota = 4 << 20;
     let small = [b's'; 400];
-    // To one that is there, and as a new one.
+    // Test both appending to an existing value and creating a new one.
     for before in [300_000, 0] {
         let mut bench = Bench::new();
         let done = bench.shard.configure(NS, Some(quota), true, bench.now, &mut bench.twin);
@@ -115,7 +115,7 @@ fn what_is_added_to_a_value_finds_room_in_a_full_namespace() {
         let writer = bench.shard.begin_large(NS, coming, bench.now, &mut bench.twin);
         let mut writer = writer.expect("there is room");
         writer.write(&[b'a'; 300_000]);
-        // Others take the room that was made for it.
+        // Other writes use up the quota that was freed for the value.
         fill(&mut bench, 20_000);
         let whole = (300_000 + before, Coming::Whole);
         let grown = bench.shard.grow_large(NS, &mut writer, whole, bench.now, &mut bench.twin);
@@ -160,7 +160,7 @@ fn a_value_of_unknown_length_is_charged_page_by_page_and_for_what_it_is_in_the_e
     bench.update("large", Decision::Put(put_of(&mut writer))).expect("there is room");
     bench.check("large");
     bench.shard.check_invariants();
-    // Over what a value may be, and abandoned: all of it is given back.
+    // Growing past the maximum length fails, and dropping the writer releases its whole charge.
     bench.update("large", Decision::Delete).expect("a delete succeeds");
     let most = bench.shard.begin_large(NS, (1 << 20, Coming::InParts), bench.now, &mut bench.twin);
     let mut writer = most.expect("there is room");

@@ -1,4 +1,5 @@
-//! The limit holds after every call (G1 of the design), and who may use how much of it.
+//! Tests that the memory limit holds after every call (guarantee G1 in docs/design/engine.md), and
+//! tests of the backup reserve.
 
 use alloc::format;
 use alloc::sync::Arc;
@@ -17,11 +18,11 @@ use crate::hash::{HashSeed, KeyHash};
 use crate::large::{Coming, LargeWriter};
 use crate::shard::Shard;
 
-/// Shards that are used; of the others only the reserves count.
+/// Number of shards that receive keys. The others hold only their spare buffers.
 const USED: usize = 4;
 const STEPS: u64 = 1_000_000;
 
-/// An engine without a twin: a million calls are to be quick.
+/// An engine without a reference model, so that a million calls run quickly.
 struct Engine {
     shards: Vec<Shard>,
     budget: Arc<Budget>,
@@ -60,7 +61,7 @@ impl Engine {
         assert!(used <= limit, "{used} of {limit} bytes are used");
     }
 
-    /// Repeats `attempt` while other shards have to make room.
+    /// Retries `attempt`, evicting from other shards whenever it requests that.
     fn with_room<T>(
         &mut self,
         idx: usize,
@@ -190,7 +191,7 @@ fn reserve_is_for_entries_of_backup_slots() {
     let room = engine.budget.limit() - engine.budget.used();
     assert!(room < 3 * engine.budget.limit() / 50, "and use the rest: {room} bytes are left");
     assert!(!engine.budget.has_room(room) && engine.budget.ceiling(BudgetClass::Backup) > ceiling);
-    // A backup's entries are kept whatever comes: as many are there as were applied.
+    // Backup entries are never evicted, so every applied entry must still exist.
     let seed = HashSeed::new(7);
     let tag = alloc::string::String::from_utf8(engine.keys[0].0.clone()).expect("keys are text");
     engine.keys = (0..400u32)

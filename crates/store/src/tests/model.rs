@@ -1,5 +1,7 @@
-//! Random operations of every kind against the twin, each run with a choice of them (swarm testing: Groce and others,
-//! ISSTA 2012): what hides when everything happens at once shows when half of it does not.
+//! Randomized tests of all operations against the reference model.
+//!
+//! Each run enables a random subset of the operations (swarm testing: Groce et al., ISSTA 2012).
+//! Some bugs appear only when other operations are absent.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -15,15 +17,16 @@ use super::world::{Call, Key, SMALL, World, bytes_of};
 use crate::budget::{EngineConfig, Geometry};
 use crate::entry::{Decision, Outcome, Role, UpdateError};
 
-/// Namespaces, hash tags (each a slot) and keys of a tag that a run draws from.
+/// Number of namespaces that a run uses. The next constants give the number of hash tags (one slot
+/// each) and of keys per tag.
 const NAMESPACES: u64 = 3;
 const TAGS: u64 = 12;
 const NAMES: u64 = 120;
 
-/// What the caller charges in the small engine, to begin with.
+/// Bytes initially charged to the small engine as the caller's own memory.
 const CHARGED: u64 = 1664 * 1024;
 
-/// What can happen, and how often beside a put's 100.
+/// The operations of a run. `WEIGHTS` gives their frequencies relative to 100 for a put.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Op {
     Put,
@@ -73,7 +76,8 @@ const WEIGHTS: [(Op, u64); 21] = [
     (Op::Charge, 1),
 ];
 
-/// A run: the engine, the operations it was dealt, and the tags whose slots share few shards.
+/// One test run: the engine, the enabled operations and the hash tags, whose slots fall into a few
+/// shards.
 struct Run {
     world: World,
     prng: Prng,
@@ -87,7 +91,7 @@ impl Run {
         let world = World::new(geometry);
         let dealt = |prng: &mut Prng, op| op == Op::Put || op == Op::Hit || prng.chance(2, 3);
         let weights = WEIGHTS.into_iter().filter(|(op, _)| dealt(&mut prng, *op)).collect();
-        // Of sixteen shards four are used, so that each of them has enough for evictions.
+        // Use four of sixteen shards, so that each receives enough data to evict.
         let is_used = |tag: &u64| {
             let slot = Slot::of_key(format!("{tag}").as_bytes());
             geometry.shard_of(slot).is_multiple_of((geometry.shards / 4).max(1))
@@ -125,7 +129,8 @@ impl Run {
         Slot::of_key(format!("{}", self.tags[tag]).as_bytes())
     }
 
-    /// A key; some are too long for one byte of length, some for the log. A few names are drawn far more often.
+    /// Draws a key from a skewed distribution. Some keys need a two-byte length, and some are too
+    /// long for the log.
     fn key(&mut self) -> Key {
         let ns = self.namespace();
         let tag = self.len(self.tags.len());
@@ -170,18 +175,19 @@ impl Run {
         }
     }
 
-    /// On a backup every change has come from elsewhere with its version.
+    /// Sets the version that the next change carries if it is applied to a backup slot.
     fn receive_version(&mut self) {
         let step = self.prng.below(3);
         self.world.twin.received = Some(self.world.twin.version_after(step));
     }
 
-    /// Whether a write may fail in this run at all (G2): without these a small one always finds room.
+    /// Returns whether this run enables an operation that can make a small write fail (guarantee G2
+    /// in docs/design/engine.md).
     fn may_fail(&self) -> bool {
         [Op::Role, Op::Gate, Op::Quota, Op::Unevicted, Op::Limit].iter().any(|&op| self.has(op))
     }
 
-    /// Checks why a write failed.
+    /// Asserts that `error` is legitimate for this run.
     fn check_error(&self, error: UpdateError, is_large: bool) {
         match error {
             UpdateError::TooLarge { len, max } => {
@@ -209,7 +215,7 @@ impl Run {
 
     fn touch(&mut self, key: &Key) {
         let deadlines = self.deadlines();
-        // A backup applies what it is told, also to what it does not show.
+        // A backup applies a replicated touch even to an entry that it considers expired.
         let is_backup = self.world.twin.role(key.at.slot) == Role::Backup;
         let done = self.world.update(key, Call::Update, |old| {
             if old.is_some() || is_backup { Decision::Touch(deadlines) } else { Decision::Keep }
@@ -225,7 +231,7 @@ impl Run {
         }
     }
 
-    /// Begins to receive a value, or receives one whose length nobody knew.
+    /// Starts receiving a value of known length, or receives one of unknown length.
     fn begin(&mut self, key: &Key) {
         let len = self.len(self.world.geometry.seg_len * 6);
         let value = bytes_of(self.prng.next_u64(), len);
@@ -253,10 +259,10 @@ impl Run {
         let mut incoming = self.world.incoming.swap_remove(at);
         let writer = incoming.writer.take().expect("a value under way has its writer");
         if writer.remaining() > 0 {
-            return; // its sender is gone
+            return; // simulates a sender that disconnected
         }
         let mut key = self.key();
-        (key.ns, key.bytes) = (incoming.ns, Vec::from(*b"{")); // of the slot that it was begun for
+        (key.ns, key.bytes) = (incoming.ns, Vec::from(*b"{")); // in the slot that the writer was created for
         let tag =
             self.tags.iter().find(|tag| Slot::of_key(format!("{tag}").as_bytes()) == incoming.slot);
         key.bytes = format!("{{{}}}large", tag.expect("it was begun for a tag")).into_bytes();
@@ -373,7 +379,8 @@ impl Run {
     }
 }
 
-/// Runs `steps` operations; the structures are checked after every one of the first and then now and then.
+/// Runs `steps` operations. Checks all structures after each of the first 50 and then every
+/// `check_every` steps.
 fn run(seed: u64, (geometry, charged): (Geometry, u64), steps: u64, check_every: u64) -> World {
     let mut run = Run::new(seed, geometry);
     run.world.charge(charged);

@@ -1,4 +1,4 @@
-//! What stays and what goes when memory is full.
+//! Tests of the eviction policy.
 
 use alloc::format;
 
@@ -9,7 +9,7 @@ use crate::evict::{credit, credit_new};
 const LIMIT: u64 = 8 << 20;
 
 impl Many {
-    /// Asks for a key and writes it when it is missing; whether it was there.
+    /// Looks up a key and writes it on a miss. Returns whether the lookup was a hit.
     fn get(&mut self, key: &str, value: &[u8]) -> bool {
         let at = self.seed.key(key.as_bytes());
         let shard = &self.shards[at.slot.index() % self.shards.len()];
@@ -20,7 +20,7 @@ impl Many {
         false
     }
 
-    /// Of this many keys in their order, how many are there, when those that are not are written.
+    /// Accesses `keys` keys in order, writing each one that is missing. Returns the number of hits.
     fn turn(&mut self, keys: u64, value: &[u8]) -> u64 {
         (0..keys).map(|n| u64::from(self.get(&format!("key {n:08}"), value))).sum()
     }

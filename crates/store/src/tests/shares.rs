@@ -1,4 +1,5 @@
-//! Memory of what expired comes back whatever the times to live are (G4 of the design).
+//! Tests that expired entries are reclaimed under any mix of TTLs (guarantee G4 in
+//! docs/design/engine.md).
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -13,12 +14,13 @@ use super::world::{Call, KIB, Key, World, bytes_of};
 use crate::budget::Geometry;
 use crate::entry::Decision;
 
-/// The time between two ticks of a shard that has nothing to do, in milliseconds.
+/// Tick interval of an idle shard, in milliseconds.
 const TICK_MS: u64 = 100;
-/// A segment of which all expires within so many milliseconds is left until then.
+/// The sweep skips a segment whose entries all expire within this many milliseconds.
 const WAIT_MS: u64 = 1000;
 
-/// One shard of `segments`; under 512 it has few classes of time to live.
+/// Returns a geometry with one shard of `segments` segments. Below 512, the shard uses coarse TTL
+/// classes.
 fn geometry(segments: usize) -> Geometry {
     let seg_len = 16 * KIB;
     let limit = u64::try_from(segments * seg_len).expect("a limit");
@@ -29,9 +31,9 @@ struct Mixed {
     world: World,
     prng: Prng,
     written: u64,
-    /// The greatest share of a sealed segment that was expired after a tick, in parts of 256.
+    /// Largest expired share of a sealed segment observed after a tick, in 256ths.
     most: u64,
-    /// How many sealed segments with a time to live were there after ticks.
+    /// Number of sealed TTL segments observed, summed over all ticks.
     seen: u64,
 }
 
@@ -60,7 +62,7 @@ impl Mixed {
         self.world.put(&key, &content).expect("there is room");
     }
 
-    /// Ticks as the edge does: at once again while there is work.
+    /// Advances the clock and ticks as a worker does, repeating immediately while work remains.
     fn tick(&mut self) {
         self.world.twin.now.0 += TICK_MS;
         let now = self.world.twin.now;
@@ -76,8 +78,8 @@ impl Mixed {
     }
 }
 
-/// Writes entries of a length and a time to live that are drawn, and ticks for so long; what expired is given back all the
-/// while.
+/// Writes entries with lengths and TTLs from `draw` for `for_ms` milliseconds, and asserts after
+/// every tick that expired entries are being reclaimed.
 fn check(segments: usize, for_ms: u64, mut draw: impl FnMut(&mut Prng) -> (usize, u64)) {
     let mut mixed = Mixed::new(segments);
     for step in 0..for_ms / TICK_MS {
@@ -86,7 +88,7 @@ fn check(segments: usize, for_ms: u64, mut draw: impl FnMut(&mut Prng) -> (usize
             mixed.write(len, ttl);
         }
         mixed.tick();
-        // Now and then an entry is given another time, longer or shorter.
+        // Occasionally lengthen or shorten the TTL of an existing entry.
         if step % 3 == 0 {
             let n = mixed.prng.below(mixed.written);
             let (key, (_, ttl)) = (mixed.key(n), draw(&mut mixed.prng));
@@ -113,7 +115,7 @@ fn a_third_of_a_sealed_segment_is_expired_at_most_where_times_to_live_are_mixed(
     for segments in [100, 600] {
         check(segments, 80_000, |prng| (len(prng), 500 + prng.below(50_000)));
         check(segments, 20_000, |prng| (len(prng), 1 + prng.below(3000)));
-        // One of ten outlives the others by far.
+        // One entry in ten lives much longer than the others.
         check(segments, 60_000, |prng| {
             let short = 20_000 + prng.below(500);
             (len(prng), if prng.chance(1, 10) { 300_000 } else { short })
@@ -129,7 +131,7 @@ fn a_third_is_expired_at_most_where_one_class_has_ten_minutes_and_ten_hours() {
 
 #[test]
 fn values_in_pages_count_with_their_pages() {
-    // Of a segment's own bytes a large value takes next to nothing.
+    // A large value takes almost no space in the segment itself.
     check(600, 60_000, |prng| {
         if prng.chance(1, 30) { (20_000, 5000 + prng.below(2000)) } else { (len(prng), 60_000) }
     });
@@ -175,7 +177,8 @@ fn deadlines_that_are_drawn_nearer_count_in_a_sealed_segment() {
     mixed.world.end();
 }
 
-/// A value that lives long, one that does not, and little ones beside them in the same segment.
+/// Writes a long-lived large value, a short-lived large value and some small values to the same
+/// segment.
 fn values_beside_one_another() -> Mixed {
     let mut mixed = Mixed::new(600);
     mixed.write(100_000, 60_000);

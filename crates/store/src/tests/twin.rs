@@ -1,7 +1,7 @@
-//! The naive twin of an engine: whatever the log says happened has happened, and only that.
+//! A reference model of the engine, whose state is built only from logged changes.
 //!
-//! The twin also holds the caller's side of the [`Log`]: the versions of slots, their roles, and which entries have to
-//! be kept for now; a removal that it did not allow fails the test.
+//! The model also implements the caller's side of the [`Log`]: it assigns versions, tracks slot
+//! roles and decides which entries may be removed. A removal that it did not allow fails the test.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
@@ -13,7 +13,7 @@ use ringhold_types::time::UnixTime;
 
 use crate::entry::{Change, ChangeValue, EntryRef, Log, Role, ValueRef};
 
-/// What an entry is, as its readers see it.
+/// An entry's value and metadata, as a reader sees them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Content {
     pub(super) value: Vec<u8>,
@@ -41,18 +41,18 @@ impl Content {
     }
 }
 
-/// A scan under way: what it still owes, and what it has returned.
+/// A scan in progress, with the keys that it must still return and those that it has returned.
 #[derive(Debug)]
 pub(super) struct Scan {
     pub(super) ns: NamespaceId,
     pub(super) slot: Slot,
     pub(super) from: u32,
-    /// Keys that were there when it began and have been ever since.
+    /// Keys that have existed since the scan began and have not been returned yet.
     pub(super) owed: BTreeSet<Vec<u8>>,
     pub(super) seen: BTreeSet<Vec<u8>>,
 }
 
-/// How often each kind of removal was told.
+/// Number of logged removals of each kind.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Losses {
     pub(super) evicted: u64,
@@ -61,21 +61,21 @@ pub(super) struct Losses {
     pub(super) cleared: u64,
 }
 
-/// The entries of a namespace and slot by key.
+/// The entries of one namespace and slot, indexed by key.
 type Table = BTreeMap<Vec<u8>, Content>;
 
-/// The twin of an engine of any number of shards.
+/// The reference model of an engine with any number of shards.
 #[derive(Debug, Default)]
 pub(super) struct Twin {
     pub(super) tables: BTreeMap<(NamespaceId, Slot), Table>,
     pub(super) now: UnixTime,
     pub(super) scan: Option<Scan>,
     pub(super) losses: Losses,
-    /// Slots that are no primaries.
+    /// Slots that have the backup role.
     pub(super) backups: BTreeSet<Slot>,
-    /// Slots whose entries have to be kept for now.
+    /// Slots whose entries may not be removed at the moment.
     pub(super) gates: BTreeSet<Slot>,
-    /// The version that a backup was sent with the change it applies.
+    /// The version that accompanies the next change applied to a backup slot.
     pub(super) received: Option<Version>,
     version: u64,
 }
@@ -85,7 +85,7 @@ impl Twin {
         self.tables.get(&(ns, slot))?.get(key)
     }
 
-    /// The entry, if it is not past its deadline.
+    /// Returns the entry if it exists and has not expired.
     pub(super) fn visible(&self, ns: NamespaceId, slot: Slot, key: &[u8]) -> Option<&Content> {
         self.entry(ns, slot, key).filter(|content| !content.deadlines.is_expired(self.now))
     }
@@ -98,12 +98,13 @@ impl Twin {
         if self.backups.contains(&slot) { Role::Backup } else { Role::Primary }
     }
 
-    /// The version of the next change that another node would stamp.
+    /// Returns a version that a remote primary could assign next, skipping `step` versions.
     pub(super) fn version_after(&self, step: u64) -> Version {
         Version(self.version + 1 + step)
     }
 
-    /// What comes back from being expired has not been there all the time.
+    /// Exempts a missing or expired key from the current scan, because it has not existed
+    /// continuously.
     fn revive(&mut self, ns: NamespaceId, slot: Slot, key: &[u8]) {
         if self.visible(ns, slot, key).is_none()
             && let Some(scan) = self.scan.as_mut().filter(|scan| (scan.ns, scan.slot) == (ns, slot))
@@ -186,7 +187,7 @@ impl Log for Twin {
     }
 }
 
-/// The row of a content type: the twin's have no text.
+/// Returns the id of a content type. The model never stores inline text.
 fn row_of(content_type: ContentType<'_>) -> ContentTypeId {
     match content_type {
         ContentType::Row(row) => row,

@@ -1,4 +1,5 @@
-//! An engine of several shards beside its twin, driven as a node drives it, and checked with every call.
+//! A test harness that drives a multi-shard engine as a node does and checks every call against the
+//! reference model.
 
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
@@ -21,7 +22,7 @@ use crate::shard::{Shard, Work};
 
 pub(super) const KIB: usize = 1024;
 
-/// Small segments over 16 shards, of which a test need not use all.
+/// A geometry with small segments and 16 shards. A test need not use every shard.
 pub(super) const SMALL: Geometry = Geometry {
     limit: 2816 * 1024,
     seg_len: 4 * KIB,
@@ -30,19 +31,19 @@ pub(super) const SMALL: Geometry = Geometry {
     large_len_min: KIB,
 };
 
-/// What was called: each kind has a bound of its own.
+/// The kind of a call, which determines its work limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Call {
-    /// An update that brings at most a small value.
+    /// An update that writes a small value or none.
     Update,
-    /// An update that brings a large value, or room for one; its pages are charged so many bytes.
+    /// A call that writes or allocates a large value, whose pages are charged `charge` bytes.
     Large {
         charge: u64,
     },
     Tick,
     Evict,
     Configure,
-    /// Clearing a slot, changing a role, dropping a namespace.
+    /// Clearing a slot, changing a role or dropping a namespace.
     Other,
 }
 
@@ -59,7 +60,7 @@ impl Call {
     }
 }
 
-/// A key with what is computed from it once.
+/// A key with its namespace and precomputed hash.
 #[derive(Clone, Debug)]
 pub(super) struct Key {
     pub(super) ns: NamespaceId,
@@ -67,7 +68,7 @@ pub(super) struct Key {
     pub(super) at: KeyHash,
 }
 
-/// A large value being received.
+/// A large value that is being received.
 #[derive(Debug)]
 pub(super) struct Incoming {
     pub(super) ns: NamespaceId,
@@ -76,7 +77,7 @@ pub(super) struct Incoming {
     pub(super) value: Vec<u8>,
 }
 
-/// The engine and its twin.
+/// The engine under test and its reference model.
 pub(super) struct World {
     pub(super) geometry: Geometry,
     pub(super) budget: Arc<Budget>,
@@ -85,13 +86,13 @@ pub(super) struct World {
     pub(super) seed: HashSeed,
     pub(super) incoming: Vec<Incoming>,
     pub(super) readers: Vec<(Arc<Large>, Vec<u8>)>,
-    /// Bytes that the caller charges for itself.
+    /// Bytes charged as the caller's own memory.
     pub(super) charged: u64,
-    /// The most that one call of each kind has done.
+    /// Maximum work observed in a single call, for each kind of call.
     pub(super) most: BTreeMap<&'static str, Work>,
 }
 
-/// The greater of each count.
+/// Returns the field-wise maximum of two sets of counters.
 fn maximum(one: Work, other: Work) -> Work {
     Work {
         evacuations: one.evacuations.max(other.evacuations),
@@ -103,7 +104,7 @@ fn maximum(one: Work, other: Work) -> Work {
     }
 }
 
-/// `after` less `before`.
+/// Returns the field-wise difference `after - before`.
 fn difference(after: Work, before: Work) -> Work {
     Work {
         evacuations: after.evacuations - before.evacuations,
@@ -115,7 +116,7 @@ fn difference(after: Work, before: Work) -> Work {
     }
 }
 
-/// `len` bytes that differ by place and by `salt`.
+/// Generates `len` pseudorandom bytes that depend on their position and on `salt`.
 pub(super) fn bytes_of(salt: u64, len: usize) -> Vec<u8> {
     let words = (0u64..).map(|n| (n ^ salt).wrapping_mul(0x9E37_79B9_7F4A_7C15).to_le_bytes());
     words.flatten().take(len).collect()
@@ -141,7 +142,7 @@ impl World {
         }
     }
 
-    /// Charges memory that is none of the engine's, so that what remains for it turns over soon.
+    /// Charges memory outside the engine, so that the remainder fills up and evicts quickly.
     pub(super) fn charge(&mut self, bytes: u64) {
         if self.budget.charge(bytes) {
             self.charged += bytes;
@@ -151,7 +152,7 @@ impl World {
         }
     }
 
-    /// Gives back memory that was charged.
+    /// Releases memory that was charged outside the engine.
     pub(super) fn release(&mut self, bytes: u64) {
         self.budget.release(bytes);
         self.charged -= bytes;
@@ -166,7 +167,7 @@ impl World {
         self.geometry.shard_of(slot)
     }
 
-    /// Calls shard `idx` and checks what holds of any call.
+    /// Runs `call` on shard `idx` and asserts the memory limit and the work limits.
     pub(super) fn call<T>(
         &mut self,
         idx: usize,
@@ -185,7 +186,7 @@ impl World {
         done
     }
 
-    /// Repeats `attempt` while it asks for room in other shards, as a node does.
+    /// Retries `attempt` as a node does, evicting from other shards whenever it requests that.
     pub(super) fn with_room<T>(
         &mut self,
         idx: usize,
@@ -198,7 +199,8 @@ impl World {
             let Err(UpdateError::NeedRoom { shard }) = done else { return done };
             assert_ne!(shard, idx, "a shard does not send to itself");
             let now = self.twin.now;
-            // Every fourth time the other's lock is taken, so to say.
+            // In every fourth round, simulate contention on the other shard's lock and evict
+            // locally.
             let is_made = if round % 4 == 3 {
                 self.call(idx, Call::Evict, |shard, twin| shard.make_room(now, twin))
             } else {
@@ -212,7 +214,8 @@ impl World {
         Err(UpdateError::Full { retry: true })
     }
 
-    /// Updates a key; what is shown is what the twin has, and what is answered is what happened to it.
+    /// Updates a key, and asserts that both the entry passed to the closure and the outcome match
+    /// the model.
     pub(super) fn update<'v>(
         &mut self,
         key: &Key,
@@ -256,7 +259,7 @@ impl World {
         done
     }
 
-    /// Stores inline bytes, or through pages of its own if they are long.
+    /// Stores a value given as contiguous bytes. The shard copies a long value into pages.
     pub(super) fn put(&mut self, key: &Key, content: &Content) -> Result<Outcome, UpdateError> {
         let (what, put) =
             (self.call_for(key, content.value.len()), || put_of(content, &content.value));
@@ -277,7 +280,7 @@ impl World {
         done
     }
 
-    /// The kind of a call that brings a value of so many bytes for a key.
+    /// Returns the kind of call that writes a value of `value_len` bytes to `key`.
     pub(super) fn call_for(&self, key: &Key, value_len: usize) -> Call {
         if value_len + key.bytes.len() + 64 > self.geometry.large_len_min {
             Call::Large { charge: charge_of(value_len) + Held::key_charge(key.bytes.len()) }
@@ -292,7 +295,7 @@ impl World {
         assert!(*stored == expected, "what was told is what was asked for");
     }
 
-    /// Stores a value that was received in parts.
+    /// Stores a value that was received through `writer`.
     pub(super) fn commit(
         &mut self,
         key: &Key,
@@ -330,7 +333,7 @@ impl World {
         }
     }
 
-    /// Receives a value whose length is not known, `part_len` bytes at a time; it waits to be stored.
+    /// Receives a value of unknown length in chunks of `part_len` bytes and queues it to be stored.
     pub(super) fn begin_growing(
         &mut self,
         ns: NamespaceId,
@@ -374,7 +377,7 @@ impl World {
         self.call(self.shard_of(slot), Call::Other, |shard, twin| shard.clear(ns, slot, twin));
     }
 
-    /// Drops a namespace in one shard: of this the log is not told.
+    /// Drops a namespace in one shard. This is not logged, so the model is updated directly.
     pub(super) fn drop_space(&mut self, ns: NamespaceId, idx: usize) {
         let geometry = self.geometry;
         let is_of = |of: NamespaceId, slot: Slot| of == ns && geometry.shard_of(slot) == idx;
@@ -383,7 +386,7 @@ impl World {
         self.twin.scan.take_if(|scan| is_of(scan.ns, scan.slot));
     }
 
-    /// Keeps the value of a key as a reader does, if it is a large one.
+    /// Holds a reference to the key's value as a reader would, if the value is large.
     pub(super) fn read(&mut self, key: &Key) {
         let shard = &self.shards[self.shard_of(key.at.slot)];
         if let Lookup::Hit(entry) = shard.peek(key.ns, &key.bytes, key.at, self.twin.now)
@@ -394,13 +397,13 @@ impl World {
         }
     }
 
-    /// Lets go of a reader; what it holds is still what it was.
+    /// Drops a reader and asserts that its value has not changed.
     pub(super) fn let_go(&mut self, at: usize) {
         let (large, value) = self.readers.swap_remove(at);
         assert!(large.chunks().flatten().eq(&value), "a value never changes under its readers");
     }
 
-    /// Looks a key up: it is what the twin says.
+    /// Looks up a key and asserts that the result matches the model.
     pub(super) fn check_key(&self, key: &Key, is_counted: bool) {
         let shard = &self.shards[self.shard_of(key.at.slot)];
         let expected = self.twin.entry(key.ns, key.at.slot, &key.bytes);
@@ -425,7 +428,7 @@ impl World {
         }
     }
 
-    /// One step of the scan under way, or of a new one over `slot`.
+    /// Runs one step of the current scan, or starts a new scan of `slot`.
     pub(super) fn scan(&mut self, ns: NamespaceId, slot: Slot, max_bytes: usize) {
         let mut scan = self.twin.scan.take().unwrap_or_else(|| {
             let table = self.twin.tables.get(&(ns, slot));
@@ -456,7 +459,8 @@ impl World {
         assert!(!scan.owed.iter().any(is_alive), "what was there all the time is visited");
     }
 
-    /// All accounts agree: what is used is what the shards hold, what is being received, and what readers keep.
+    /// Asserts that total usage equals the sum of shard usage, incoming values, pinned values and
+    /// external charges.
     pub(super) fn check_accounts(&self) {
         let held: u64 = (0..self.shards.len()).map(|idx| self.budget.held(idx)).sum();
         let writers = self.incoming.iter().filter(|incoming| incoming.writer.is_some());
@@ -472,7 +476,7 @@ impl World {
         assert_eq!(self.budget.in_flight(), written + pinned, "what is in flight is known");
     }
 
-    /// Everything is as the twin has it, in both directions, and every structure is sound.
+    /// Asserts that the engine and the model hold the same entries and that all invariants hold.
     pub(super) fn check_all(&self) {
         self.check_accounts();
         self.shards.iter().for_each(Shard::check_deeply);
@@ -489,7 +493,7 @@ impl World {
         );
     }
 
-    /// Lets everything go: nothing stays charged.
+    /// Drops the engine and asserts that all memory is released.
     pub(super) fn end(self) {
         self.check_all();
         let Self { shards, budget, incoming, mut readers, charged, .. } = self;
@@ -504,7 +508,7 @@ impl World {
     }
 }
 
-/// A put of this content with this value.
+/// Builds a put of `value` with the metadata of `content`.
 pub(super) fn put_of<'v>(content: &Content, value: &'v [u8]) -> Put<'v> {
     Put {
         value: Value::Bytes(value),

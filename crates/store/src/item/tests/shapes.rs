@@ -1,4 +1,4 @@
-//! Facts about items of chosen shapes.
+//! Tests of the item codec on an explicit list of layouts.
 
 use alloc::vec;
 
@@ -9,7 +9,7 @@ use crate::item::{ALIGN, Draft, Item, Payload, set_deadlines};
 
 const VERSION: Version = Version(0x0012_3456_789A_BCDE);
 
-/// Writes a draft into a buffer full of other bytes, and reads it back.
+/// Encodes a draft into a prefilled buffer and checks every decoded field.
 fn check(draft: &Draft<'_>) {
     let mut bytes = vec![0xA5; draft.len() + 64];
     draft.encode(VERSION, &mut bytes);
@@ -28,7 +28,7 @@ fn check(draft: &Draft<'_>) {
         }
     }
     assert!(draft.fits_over(item) != item.is_large(), "it fits over itself, if it is in the log");
-    // New deadlines touch nothing else.
+    // Updating the deadlines must not change any other field.
     let later = Deadlines {
         hard: draft.deadlines.hard.map(|_| UnixTime(1_900_000_000_000)),
         soft: draft.deadlines.soft.map(|_| UnixTime(1_800_000_000_000)),
