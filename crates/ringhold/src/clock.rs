@@ -1,6 +1,6 @@
-//! The node's clock: the one place where real time enters.
+//! The node's clock, and the only place that reads real time.
 //!
-//! It is a [`NodeClock`] of `CLOCK_BOOTTIME` and the machine's wall clock.
+//! It feeds `CLOCK_BOOTTIME` and the system's wall clock into a [`NodeClock`].
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -10,82 +10,87 @@ use ringhold_types::clock::{JUMP_NANOS, NodeClock};
 use ringhold_types::time::{Instant, Now};
 use rustix::time::{ClockId, clock_gettime};
 
-/// The machine's coarse clock is behind by less, in nanoseconds: by the time between two interrupts of its timer.
+/// Upper bound on the lag of the coarse system clock, in nanoseconds: one timer interrupt period.
 const COARSE_NANOS: u64 = 10_000_000;
-/// A reading of a [`SharedClock`] serves for so long.
+/// How long a [`SharedClock`] reuses one full reading, in nanoseconds.
 const SHARED_NANOS: u64 = 1_000_000;
 
-/// Reads the time. Each worker owns one; they agree within the machine's own clock error.
+/// A clock for one thread. Each worker owns one, and they agree within the error of the system
+/// clocks.
 #[derive(Clone, Debug)]
 pub(crate) struct Clock {
     node: NodeClock,
-    /// By how much the wall clock was ahead of the boot time when that was looked at last, in nanoseconds.
+    /// Wall time minus boot time at the last check, in nanoseconds.
     ahead: u64,
 }
 
 impl Clock {
-    /// A clock that shows the machine's wall time now.
+    /// Creates a clock that starts at the system's current wall time.
     #[must_use]
     pub(crate) fn start() -> Self {
         Self { node: NodeClock::new(boot_nanos(), wall_nanos()), ahead: wall_ahead() }
     }
 
-    /// Reads both clocks; about 60 ns.
+    /// Reads the boot time and the wall time. Takes about 60 ns.
     pub(crate) fn now(&mut self) -> Now {
         self.node.read(boot_nanos(), wall_nanos())
     }
 
-    /// Whether the machine's clocks have parted since this was asked last: see [`NodeClock::take_jump`].
+    /// Returns whether the wall clock has jumped relative to boot time since the last call. See
+    /// [`NodeClock::take_jump`].
     pub(crate) fn has_jumped(&mut self) -> bool {
         if !self.node.take_jump() {
             return false;
         }
-        // Or this thread had to wait between the two readings.
+        // Measure again to rule out that this thread was preempted between the two readings.
         let before = std::mem::replace(&mut self.ahead, wall_ahead());
         self.ahead.abs_diff(before) > JUMP_NANOS
     }
 }
 
-/// A clock that many threads read, nearly always without a lock.
+/// A clock shared by many threads. Almost all reads take no lock.
 #[derive(Debug)]
 pub(crate) struct SharedClock {
     clock: Mutex<Clock>,
-    /// By how much the node's wall time was ahead of the boot time at the last reading of `clock`, in nanoseconds.
+    /// The node's wall time minus boot time at the last reading of `clock`, in nanoseconds.
     node_ahead: AtomicU64,
-    /// The same of the machine's, when it was checked last whether they have parted.
+    /// The system's wall time minus boot time at the last check for a jump, in nanoseconds.
     checked_ahead: AtomicU64,
-    /// Until when these hold, by the boot time.
+    /// The boot time until which the cached offsets are valid.
     until: AtomicU64,
 }
 
 impl SharedClock {
-    /// As [`Clock::start`].
+    /// Creates a clock that starts at the system's current wall time, like [`Clock::start`].
     pub(crate) fn start() -> Self {
         let (clock, [node_ahead, checked_ahead, until]) =
             (Mutex::new(Clock::start()), Default::default());
         Self { clock, node_ahead, checked_ahead, until }
     }
 
-    /// The time. If the machine's clocks may have parted since they were checked last, `check` comes first. The wall time may go back by some
-    /// microseconds.
+    /// Returns the time, calling `check` first if the wall clock may have jumped since the last
+    /// check. The returned wall time can go back by a few microseconds.
     #[inline]
     pub(crate) fn now(&self, check: impl FnOnce(&mut Clock)) -> Now {
         let boot = boot_nanos();
-        // It is set together with the other one, and is read in a fifth of the time.
+        // The coarse clock jumps together with the precise one and is five times faster to read.
         let ahead = nanos(ClockId::RealtimeCoarse).wrapping_sub(boot);
-        // Who sees that value sees what the check before it did, too.
+        // Acquire: a thread that sees this offset also sees the effects of the check that preceded
+        // it.
         let parted = ahead.abs_diff(self.checked_ahead.load(Ordering::Acquire));
         let has_parted = parted > JUMP_NANOS - COARSE_NANOS;
         self.kept(boot).filter(|_| !has_parted).unwrap_or_else(|| self.read(check))
     }
 
-    /// As [`SharedClock::now`], for who relies on nothing that a check would end: it comes about once in [`SHARED_NANOS`], and nothing is read but the boot time.
+    /// Like [`SharedClock::now`], for callers that rely on no lease. Reads only the boot time, and
+    /// calls `check` only about once per [`SHARED_NANOS`].
     #[inline]
     pub(crate) fn now_unchecked(&self, check: impl FnOnce(&mut Clock)) -> Now {
         self.kept(boot_nanos()).unwrap_or_else(|| self.read(check))
     }
 
-    /// The time at this boot time, by what was read last, if that still holds.
+    /// Converts `boot` to a time using the cached offset, or returns `None` if the cache has
+    /// expired.
     #[inline]
     fn kept(&self, boot: u64) -> Option<Now> {
         if boot >= self.until.load(Ordering::Acquire) {
@@ -99,7 +104,8 @@ impl SharedClock {
     #[inline(never)]
     fn read(&self, check: impl FnOnce(&mut Clock)) -> Now {
         let mut clock = self.clock.lock();
-        // Before the reading that is checked: if they part in between, who comes next notices.
+        // Take the offset before the checked reading, so that the next caller notices a jump in
+        // between.
         let ahead = wall_nanos().wrapping_sub(boot_nanos());
         let now = clock.now();
         check(&mut clock);
@@ -111,7 +117,8 @@ impl SharedClock {
     }
 }
 
-/// A moment, known to some milliseconds: what bounds a request needs no more, and reading it takes a fifth of the time.
+/// A timestamp with a resolution of a few milliseconds. That is enough for request timeouts, and it
+/// is five times faster to read than a precise one.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment(u64);
 
@@ -120,23 +127,24 @@ impl Moment {
         Self(nanos(ClockId::MonotonicCoarse))
     }
 
-    /// How long ago it was.
+    /// Returns the time since this timestamp.
     pub(crate) fn elapsed(self) -> Duration {
         Duration::from_nanos(Self::now().0.saturating_sub(self.0))
     }
 }
 
-/// The processor time that the calling thread has had, in nanoseconds.
+/// Returns the CPU time that the calling thread has used, in nanoseconds.
 pub(crate) fn thread_cpu_nanos() -> u64 {
     nanos(ClockId::ThreadCPUTime)
 }
 
-/// What the machine's clock says that goes on while it sleeps; never goes back.
+/// Returns `CLOCK_BOOTTIME`, which is monotonic and keeps running during suspend.
 pub(crate) fn boot_time() -> Instant {
     Instant(boot_nanos())
 }
 
-/// By how much the wall clock is ahead of the boot time, in nanoseconds, from readings less than a millisecond apart if that can be had.
+/// Returns wall time minus boot time in nanoseconds. Retries up to 100 times to get readings less
+/// than a millisecond apart.
 fn wall_ahead() -> u64 {
     let mut ahead = 0;
     for _ in 0..100 {
@@ -178,7 +186,7 @@ mod tests {
             assert!(now.unix_micros.abs_diff(own.unix_micros) < 1_000_000);
             last = now;
         }
-        // As if the machine's clocks had parted since the last reading.
+        // Simulate a jump of the wall clock since the last reading.
         shared.until.store(u64::MAX, Ordering::Relaxed);
         shared.checked_ahead.fetch_sub(2 * JUMP_NANOS, Ordering::Relaxed);
         let checks = std::cell::Cell::new(0);
@@ -198,7 +206,7 @@ mod tests {
         let (first, second) = (clock.now(), clock.now());
         assert!(first.instant <= second.instant && first.unix_micros <= second.unix_micros);
         assert!(first.unix_micros.abs_diff(wall_nanos() / 1000) < 1_000_000);
-        // As after a wait between the two readings.
+        // Simulate preemption between the two readings.
         clock.node.read(boot_nanos(), wall_nanos() + 2 * JUMP_NANOS);
         assert!(!clock.has_jumped(), "nobody has set the machine's clock");
     }

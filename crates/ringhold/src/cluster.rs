@@ -1,10 +1,12 @@
-//! What makes this process a member of a cluster: one thread with the sockets to other nodes, and the state machine that
-//! decides ([`ringhold_node::membership`]).
+//! Cluster membership of this process: the `cluster` thread, which owns the peer sockets and drives
+//! the state machine in [`ringhold_node::membership`].
 //!
-//! A process that was not told whom to join founds a cluster of its own, and is ready at once. One that joins learns the map
-//! first, since its tables need the cluster's seed, and serves once the map has it.
+//! A process without `--join` bootstraps its own cluster and is ready immediately. A joining
+//! process first fetches the map, because its hash tables need the cluster's seed, and starts
+//! serving once the map lists it.
 //!
-//! The peer listener is never shared between processes: whoever has the port is the node.
+//! The peer listener is never shared between processes, so the process that holds the port is the
+//! node.
 
 mod bootstrap;
 mod decisions;
@@ -67,70 +69,71 @@ use bootstrap::{Here, Way, is_known_place};
 use disk::{DataDir, Log};
 use member_loop::{Begin, MemberLoop};
 
-/// How long a start may take until the node is a member.
+/// Maximum time from startup until the node is a member.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Why a node did not become a member of a cluster.
+/// The reason why a node could not join or bootstrap a cluster.
 #[derive(Debug)]
 pub enum ClusterError {
-    /// Its data directory cannot be used.
+    /// The data directory cannot be used.
     DataDir(DataDirError),
-    /// The file with the cluster's secret cannot be read.
+    /// The cluster's secret file cannot be read.
     SecretFile {
-        /// The file.
+        /// The path of the secret file.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// The file's text is no secret.
+    /// The secret file does not contain a valid secret.
     Secret {
-        /// The file.
+        /// The path of the secret file.
         path: PathBuf,
-        /// Why not.
+        /// The reason why the contents were rejected.
         source: TooShort,
     },
-    /// Nobody of the cluster was found.
+    /// No member of a cluster could be reached.
     Unreachable(Unreachable),
-    /// This node decides alone by its log, and the other nodes of its cluster say nothing: they may have gone on without it.
+    /// This node is the sole voter according to its log, and its peers do not respond. They may
+    /// have continued without it.
     CutOff {
-        /// Where they were.
+        /// The last known addresses of the peers.
         peers: Vec<String>,
     },
-    /// The cluster has another property than this node was told.
+    /// A configured setting conflicts with the cluster's value.
     Differs {
-        /// The setting.
+        /// The name of the setting.
         setting: &'static str,
-        /// What this node was told.
+        /// The value configured on this node.
         told: u8,
-        /// What the cluster has.
+        /// The cluster's value.
         has: u8,
     },
-    /// The data directory is of another cluster than the nodes that it was told to join.
+    /// The data directory belongs to a different cluster than the nodes to join.
     OtherCluster,
-    /// The data directory is that of another node of the cluster.
+    /// The data directory belongs to another node of the cluster.
     OtherNode {
-        /// That node's name.
+        /// The name of that node.
         name: String,
     },
-    /// The data directory's log is to be set aside, and there is no cluster to come back to.
+    /// The metadata log was to be discarded, but no cluster to rejoin was found.
     NobodyToRejoin,
-    /// Others have no way to the address that this node would announce.
+    /// Other nodes cannot reach the address that this node would announce.
     NotReachable {
-        /// The address.
+        /// The address that would be announced.
         peer: SocketAddr,
     },
-    /// The data directory's log was never begun, and nobody was named who knows more.
+    /// The metadata log was never initialized, and no node to join was given.
     Unknown,
-    /// The node listens on every address of this machine, and none of them leads to others.
+    /// The node listens on a wildcard address, and the machine has no routable address to announce.
     NoAddress(io::Error),
-    /// The cluster was found, and did not take this node in within the time.
+    /// The cluster was found but did not admit this node in time.
     NotAdmitted {
-        /// The time.
+        /// The timeout that expired.
         within: Duration,
     },
-    /// The cluster does not want it.
+    /// The membership ended during startup.
     Ended(Arc<MembershipEnd>),
-    /// The system refused a thread, an event queue or random bytes.
+    /// The operating system could not provide a thread, an event queue or random bytes.
     System(io::Error),
 }
 
@@ -196,7 +199,7 @@ impl fmt::Display for ClusterError {
 
 impl std::error::Error for ClusterError {}
 
-/// Checks that the node was told nothing else than its cluster has.
+/// Checks that the node's configured settings do not conflict with the cluster's.
 fn check_told(settings: &Settings, has: ClusterSettings) -> Result<(), ClusterError> {
     for (setting, told, has) in [
         ("replicas", settings.replicas, has.replicas),
@@ -209,30 +212,31 @@ fn check_told(settings: &Settings, has: ClusterSettings) -> Result<(), ClusterEr
     Ok(())
 }
 
-/// What a node has found out before there is anything of it.
+/// The result of cluster discovery, which runs before the rest of the node is created.
 #[derive(Debug)]
 pub(crate) struct Entry {
     listener: TcpListener,
     secret: Secret,
-    /// Where the listener is.
+    /// The bound address of the peer listener.
     pub(crate) peer: SocketAddr,
     data: Option<DataDir>,
     recovered: Option<Recovered>,
     found: Option<Found>,
-    /// The seed of the cluster's tables of keys.
+    /// The seed of the cluster's key hash tables.
     pub(crate) hash_seed: u64,
     deadline: Instant,
     doorkeeper: Option<Doorkeeper>,
-    /// Whether it may still follow a call once it has founded a cluster.
+    /// Whether the node may still obey a recall after it has bootstrapped its own cluster.
     may_follow: bool,
 }
 
 impl Entry {
-    /// Opens the data directory, and finds the cluster if the settings name one.
+    /// Opens the data directory and looks for an existing cluster.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`]: what stands against it.
+    /// [`ClusterError`] if the secret or the data directory is unusable, or the cluster is
+    /// unreachable or conflicts with the settings.
     pub(crate) fn prepare(
         settings: &Settings,
         (listener, peer): (TcpListener, SocketAddr),
@@ -267,7 +271,8 @@ impl Entry {
             if is_other && !sets_aside {
                 return Err(ClusterError::OtherCluster);
             }
-            // An operator has had another node begin a new log: this one decides nothing any more.
+            // A higher cluster incarnation means that another node has started a new log, which
+            // supersedes this one.
             is_new |= is_other || found.cluster_incarnation > own.cluster_incarnation;
         }
         recovered = recovered.filter(|_| !is_new);
@@ -279,7 +284,8 @@ impl Entry {
         }
         let own = recovered.as_ref().and_then(|recovered| recovered.map.as_ref());
         let map = found.as_ref().map(|found| &found.map).or(own);
-        // What who is called back was told is what the cluster was founded with.
+        // A recalled node's settings were those used to bootstrap the cluster, and may have been
+        // changed since.
         if let Some(map) = map.filter(|_| !is_called) {
             check_told(settings, map.settings)?;
         }
@@ -288,7 +294,7 @@ impl Entry {
             (None, Some(_)) => return Err(ClusterError::Unknown),
             (None, None) => random_u64().map_err(ClusterError::System)?,
         };
-        // With a log on its disk a founder is a voter of its own cluster.
+        // With a log on disk, a bootstrapping node is committed to its own cluster as a voter.
         let may_follow = map.is_none() && data.is_none() && is_known_place(settings);
         let entry = Self {
             listener,
@@ -305,7 +311,7 @@ impl Entry {
         Ok(entry)
     }
 
-    /// Who this process is to the others.
+    /// Builds the identity that this process announces to its peers.
     fn identity(
         &self,
         settings: &Settings,
@@ -313,7 +319,7 @@ impl Entry {
     ) -> Result<Identity, ClusterError> {
         let random = || random_u64().map_err(ClusterError::System);
         let nonce = random_u128().map_err(ClusterError::System)?;
-        // 0 is no voter.
+        // Raft id 0 is reserved for "no voter".
         let raft_id =
             self.recovered.as_ref().map_or(random()? | 1, |recovered| recovered.header.raft_id.0);
         let seed = self.found.as_ref().and_then(|found| found.seeds.first().copied());
@@ -349,7 +355,7 @@ impl Entry {
             weight: Weight::from_f64(settings.weight).unwrap_or_default(),
             zone: Arc::from(settings.zone.as_str()),
             memory: settings.memory,
-            // Who founds a cluster is what there is of it.
+            // A bootstrapping node is the cluster's only member, so it cannot be a standby.
             is_standby: settings.is_standby && !settings.join.is_empty() && !self.is_founding(),
             is_witness: settings.duty == Duty::Witness,
             ..Announcement::of(nonce, raft_id, &peer)
@@ -359,13 +365,13 @@ impl Entry {
         Ok(Identity { name, announced, seed: random()?, durability })
     }
 
-    /// Whether it forms a cluster of itself.
+    /// Returns whether this node bootstraps a new cluster.
     fn is_founding(&self) -> bool {
         self.recovered.is_none() && self.found.is_none()
     }
 
-    /// The shards as the cluster's thread will step them. To be made before anybody is served: a node that joins must not
-    /// answer for slots that it was not given.
+    /// Creates the shard adapter for the cluster thread. Call this before serving clients: a
+    /// joining node must not answer for slots that it has not been assigned.
     pub(crate) fn shards(&self, shared: &Arc<Shared>) -> MemberShards {
         if self.is_founding() {
             return MemberShards::alone(Arc::clone(shared));
@@ -373,11 +379,12 @@ impl Entry {
         MemberShards::joining(Arc::clone(shared))
     }
 
-    /// Starts the cluster's thread, and waits until this node is a member.
+    /// Starts the cluster thread and waits until this node is a member.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`]: why it is none. The thread has ended then.
+    /// [`ClusterError`] if the node did not become a member. The thread has been stopped in that
+    /// case.
     pub(crate) fn enter(
         self,
         settings: &Settings,
@@ -413,7 +420,7 @@ impl Entry {
             may_follow: self.may_follow,
             is_ended: Arc::clone(&is_ended),
         };
-        // Who dials from now on waits for the node itself.
+        // From now on, incoming connections wait for the cluster thread.
         drop(self.doorkeeper);
         let (member, bell) = MemberLoop::new(begin).map_err(ClusterError::System)?;
         let thread = std::thread::Builder::new().name("cluster".to_owned());
@@ -427,8 +434,8 @@ impl Entry {
     }
 }
 
-/// The name of the node that wrote a log, if the log tells of one and that was never called `name`: two processes that vote with
-/// one promise would vote twice.
+/// Returns the name of the node that wrote the log, unless that node was ever called `name` or is
+/// unknown. Two processes that shared one log could vote twice in a term.
 fn other_owner(recovered: &Recovered, name: &str) -> Option<String> {
     let raft_id = recovered.header.raft_id;
     let nodes = recovered.map.as_ref()?.nodes();
@@ -446,7 +453,7 @@ fn read_secret(path: Option<&Path>) -> Result<Secret, ClusterError> {
     Secret::parse(&text).map_err(|source| ClusterError::Secret { path: path.to_owned(), source })
 }
 
-/// The cluster's thread of a running node. It ends when this is dropped.
+/// A handle to the cluster thread of a running node. Dropping it stops the thread.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     thread: Option<JoinHandle<()>>,
@@ -457,7 +464,7 @@ pub(crate) struct Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         self.is_ended.store(true, Ordering::Release);
-        // Without the bell it ends with its next tick.
+        // If the wake fails, the thread still stops on its next tick.
         drop(self.bell.wake());
         if let Some(thread) = self.thread.take() {
             let is_sound = thread.join().is_ok();

@@ -1,5 +1,5 @@
-//! How a process finds its cluster before there is anything of a node: it was told whom to join, is called back, or asks
-//! those that its own log names.
+//! Cluster discovery at startup, before the node exists. A process finds its cluster through
+//! `--join`, by being recalled, or by contacting the peers named in its own log.
 
 pub(crate) mod election;
 pub(crate) mod join;
@@ -19,18 +19,20 @@ use crate::settings::{Alone, Duty, ListenAddress, Settings};
 use join::Found;
 use listener::Doorkeeper;
 
-/// The most others that a node with a log of its own asks for a newer one: each may take a second.
+/// Maximum number of peers that a node with its own log queries for a newer map. Each query can
+/// take a second.
 const ASKED_MAX: usize = 3;
 
-/// What a node draws that has its cluster's map: nobody founds another one beside it.
+/// The election rank of a node that already has a map. It wins every election, so no other node
+/// bootstraps a second cluster.
 const HAS_MAP: u128 = 0;
 
-/// Whether others may have known a node at this address: not at a port that the system chose.
+/// Returns whether the peer port is fixed. A cluster cannot already know an ephemeral port.
 pub(super) fn is_known_place(settings: &Settings) -> bool {
     matches!(settings.peer, ListenAddress::Tcp(at) if at.port() != 0)
 }
 
-/// Where this process listens for other nodes, and until when it looks for a cluster.
+/// The inputs of discovery: this process's peer listener, its secret and the deadline.
 pub(super) struct Here<'a> {
     pub(super) listener: &'a TcpListener,
     pub(super) peer: SocketAddr,
@@ -38,28 +40,29 @@ pub(super) struct Here<'a> {
     pub(super) deadline: Instant,
 }
 
-/// The way into a cluster.
+/// The result of discovery.
 #[derive(Default)]
 pub(super) struct Way {
-    /// `None`: the node has its own log, or founds a cluster.
+    /// `None` if the node continues from its own log or bootstraps a cluster.
     pub(super) found: Option<Found>,
-    /// Who tells others that this process is starting, until it is a node.
+    /// Replies to other nodes that this process is starting, until the node takes over the
+    /// listener.
     pub(super) doorkeeper: Option<Doorkeeper>,
-    /// Whether the cluster has called.
+    /// Whether the cluster recalled this node.
     pub(super) is_called: bool,
 }
 
 impl Here<'_> {
-    /// Has others told that this process is starting.
+    /// Starts replying to other nodes that this process is starting with election rank `rank`.
     fn keep_door(&self, rank: u128) -> Result<Doorkeeper, ClusterError> {
         Doorkeeper::start(self.listener, (self.secret, rank)).map_err(ClusterError::System)
     }
 
-    /// Finds the cluster: the one that was named, that calls, or whose log this node has.
+    /// Finds the cluster through `--join`, a recall or the node's own log.
     ///
     /// # Errors
     ///
-    /// [`ClusterError`]: nobody of it was found, or the system refused what that needs.
+    /// [`ClusterError`] if no member was reachable or a system call failed.
     pub(super) fn look(
         &self,
         settings: &Settings,
@@ -94,8 +97,11 @@ impl Here<'_> {
         Ok(Way { found, doorkeeper: Some(doorkeeper), is_called: false })
     }
 
-    /// The way of a node that has the map. Others may have gone on without it; if they say nothing it goes on by what it has, since the
-    /// whole cluster may be starting. But not one that decides alone: it would be a second cluster beside theirs.
+    /// Discovery for a node whose log has a map. Its peers may have continued without it, so it
+    /// queries them first.
+    ///
+    /// If they do not respond, the node continues from its log, because the whole cluster may be
+    /// restarting. A sole voter must not, because it could form a second cluster.
     fn look_with_log(&self, settings: &Settings, log: &MetaLog) -> Result<Way, ClusterError> {
         let at = (self.peer, self.secret);
         let others = log.map().nodes().filter(|(_, record)| record.is_alive);

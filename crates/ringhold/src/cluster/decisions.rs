@@ -1,4 +1,4 @@
-//! What the balancer decided, in JSON and in words.
+//! Formats balancer decisions as JSON and as text.
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::balancing::{
@@ -7,12 +7,12 @@ use ringhold_cluster::map::balancing::{
 use ringhold_types::id::NodeId;
 use serde_json::{Value, json};
 
-/// A level as a number: 1.0 is a node's share, or all of its memory.
+/// Converts a level to a ratio, where 1.0 is a node's fair share of the load or all of its memory.
 pub(crate) fn number(level: Level) -> f64 {
     f64::from(level) / 1000.0
 }
 
-/// What a node has, in words.
+/// Describes a node's load or memory level in text.
 pub(crate) fn amount(cause: Cause, level: Level) -> String {
     match cause {
         Cause::Load => format!("{:.2} times its share of the load", number(level)),
@@ -33,7 +33,7 @@ const fn means_name(means: Means) -> &'static str {
     }
 }
 
-/// A decision for programs; `text` says the same for people.
+/// Returns a decision as JSON. The `text` field holds the human-readable description.
 pub(crate) fn decision_json(map: &Map, decision: &Decision) -> Value {
     let alternative = |it: &Alternative| json!({ "means": means_name(it.means), "most": number(it.level), "bytes": it.len });
     let nodes = decision.figures.iter().map(|figure| {
@@ -69,7 +69,7 @@ pub(crate) fn decision_json(map: &Map, decision: &Decision) -> Value {
     })
 }
 
-/// A decision in a few sentences.
+/// Describes a decision in a few sentences.
 pub(crate) fn words(map: &Map, decision: &Decision) -> String {
     let Decision { cause, chosen, .. } = decision;
     let most = decision.figures.iter().max_by_key(|figure| figure.before);

@@ -1,4 +1,4 @@
-//! What a node knows of its cluster, for people and tests.
+//! Summaries of a node's view of its cluster, for operators and tests.
 
 use ringhold_cluster::map::Map;
 use ringhold_cluster::map::health::SlotCounts;
@@ -8,37 +8,38 @@ use serde_json::{Value, json};
 
 use crate::http::Ack;
 
-/// A node's cluster at one moment, as that node knows it.
+/// A node's view of its cluster at one point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSnapshot {
-    /// The index of the map that the node acts on; it grows with every change.
+    /// The index of the map that the node has applied. It grows with every change.
     pub idx: u64,
-    /// The nodes, in the order in which they first came.
+    /// The nodes, in the order in which they first joined.
     pub nodes: Vec<NodeSnapshot>,
-    /// The slots of the cluster.
+    /// The number of slots in each state.
     pub slots: SlotCounts,
 }
 
-/// One node of a cluster.
+/// One node in a [`ClusterSnapshot`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeSnapshot {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Whether it is the one that tells this.
+    /// Whether this is the node that took the snapshot.
     pub is_self: bool,
-    /// Whether it is not declared dead.
+    /// False if the node has been declared dead.
     pub is_alive: bool,
-    /// What it is meant to do: `active`, `standby`, `draining` or `witness`; `removed`: it was let go for good.
+    /// The node's state: `active`, `standby`, `draining`, `witness`, or `removed` after a permanent
+    /// removal.
     pub state: &'static str,
-    /// Where other nodes reach it.
+    /// The node's addresses for peer connections.
     pub peer: Vec<String>,
-    /// Where clients reach it over HTTP.
+    /// The node's addresses for HTTP clients.
     pub http: Vec<String>,
-    /// Where clients reach it over RESP.
+    /// The node's addresses for RESP clients.
     pub resp: Vec<String>,
-    /// The slots that it is the primary of.
+    /// Number of slots of which the node is the primary.
     pub primaries: usize,
-    /// The slots of which it has a complete copy, its primaries among them.
+    /// Number of slots for which the node has an in-sync replica, including its primaries.
     pub copies: usize,
 }
 
@@ -64,12 +65,12 @@ impl ClusterSnapshot {
     }
 }
 
-/// What a member has of the slots.
+/// The number of slots that one member holds.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct SlotsOf {
-    /// Those that it is the primary of.
+    /// Slots of which the member is the primary.
     pub(crate) primaries: usize,
-    /// Those of which it has a complete copy.
+    /// Slots for which the member has an in-sync replica.
     pub(crate) copies: usize,
 }
 
@@ -85,7 +86,7 @@ impl SlotsOf {
     }
 }
 
-/// The settings of a cluster as interfaces name them.
+/// Returns the cluster settings under their public API names.
 pub(crate) fn settings_json(map: &Map) -> Value {
     let settings = &map.settings;
     json!({
@@ -99,7 +100,7 @@ pub(crate) fn settings_json(map: &Map) -> Value {
     })
 }
 
-/// The state of a node as interfaces name it.
+/// Returns the public API name of a node's state.
 pub(crate) fn state_name(record: &NodeRecord) -> &'static str {
     match record.state {
         NodeState::Active if record.announced.is_witness => "witness",

@@ -1,7 +1,8 @@
-//! The data directory: the node's part of the metadata log, in the file `meta`, and the thread that writes it.
+//! The data directory, which holds the node's metadata log in the file `meta`, and the thread that
+//! writes the log.
 //!
-//! One process at a time has the directory: it holds a lock on it as long as it lives. The bytes are those of
-//! [`ringhold_cluster::meta::disk`].
+//! A process locks the directory for as long as it runs. [`ringhold_cluster::meta::disk`] defines
+//! the file format.
 
 use std::fmt;
 use std::fs::{File, OpenOptions, TryLockError};
@@ -17,33 +18,33 @@ use ringhold_cluster::meta::disk::{self, DiskError, Expected, Recovered};
 use ringhold_node::membership::Write;
 
 const LOG: &str = "meta";
-/// A log that was set aside.
+/// The name to which a discarded log is renamed.
 const LOG_ASIDE: &str = "meta.aside";
-/// What replaces the log, until it has its name.
+/// The temporary file that is renamed to replace the log.
 const LOG_NEW: &str = "meta.new";
-/// Writes that may wait; the log asks for one at a time.
+/// Capacity of the write queue. The log requests one write at a time.
 const WAITING_MAX: usize = 4;
 
-/// A data directory that cannot be used.
+/// The reason why a data directory cannot be used.
 #[derive(Debug)]
 pub enum DataDirError {
-    /// The system refused it.
+    /// A file system operation failed.
     Unusable {
-        /// The directory.
+        /// The path of the directory.
         path: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// Another process has it.
+    /// Another process has locked the directory.
     InUse {
-        /// The directory.
+        /// The path of the directory.
         path: PathBuf,
     },
-    /// Its log cannot be continued.
+    /// The metadata log cannot be recovered.
     Damaged {
-        /// The file.
+        /// The path of the log file.
         path: PathBuf,
-        /// Where, and why.
+        /// The location and kind of the damage.
         source: DiskError,
     },
 }
@@ -72,31 +73,31 @@ impl fmt::Display for DataDirError {
 
 impl std::error::Error for DataDirError {}
 
-/// The log that a data directory has.
+/// The state of the log found in a data directory.
 #[derive(Debug)]
 pub(crate) enum Log {
-    /// None yet.
+    /// There is no log yet.
     None,
-    /// One that can be continued.
+    /// The log was recovered.
     Sound(Box<Recovered>),
-    /// One that cannot.
+    /// The log cannot be recovered.
     Broken(DataDirError),
 }
 
-/// A data directory that this process holds.
+/// A data directory that this process has locked.
 #[derive(Debug)]
 pub(crate) struct DataDir {
     path: PathBuf,
-    /// Locked; and what is synced after a rename.
+    /// The directory handle, which holds the lock and is fsynced after a rename.
     folder: File,
 }
 
 impl DataDir {
-    /// Opens the directory, making it if it is missing, and reads the log that is there.
+    /// Opens and locks the directory, creating it if necessary, and reads its log.
     ///
     /// # Errors
     ///
-    /// [`DataDirError`]: it is in use, or refused by the system.
+    /// [`DataDirError`] if the directory is in use or a file system operation fails.
     pub(crate) fn open(path: &Path) -> Result<(Self, Log), DataDirError> {
         let unusable = |source| DataDirError::Unusable { path: path.to_owned(), source };
         std::fs::create_dir_all(path).map_err(unusable)?;
@@ -108,7 +109,7 @@ impl DataDir {
             }
             Err(TryLockError::Error(source)) => return Err(unusable(source)),
         }
-        // That nothing can be written is to be known now, and not when the first vote is.
+        // Detect a read-only directory now rather than at the first vote.
         File::create(path.join(LOG_NEW)).map_err(unusable)?;
         let log = path.join(LOG);
         let found = match std::fs::read(&log) {
@@ -122,11 +123,12 @@ impl DataDir {
         Ok((Self { path: path.to_owned(), folder }, found))
     }
 
-    /// Keeps the log under another name, in the place of one that was kept before: this node begins anew.
+    /// Renames the log to `meta.aside`, replacing any earlier such file, so that the node starts
+    /// without a log.
     ///
     /// # Errors
     ///
-    /// [`DataDirError::Unusable`]: the system refused it.
+    /// [`DataDirError::Unusable`] if the rename or the fsync fails.
     pub(crate) fn set_aside(&self) -> Result<(), DataDirError> {
         let renamed = std::fs::rename(self.path.join(LOG), self.path.join(LOG_ASIDE));
         let done = renamed.and_then(|()| self.folder.sync_all());
@@ -155,17 +157,17 @@ impl DataDir {
     }
 }
 
-/// The thread that writes the log.
+/// A handle to the thread that writes the log.
 #[derive(Debug)]
 pub(super) struct Writer {
-    /// `None` only at its end.
+    /// `None` only during drop.
     sender: Option<SyncSender<Write>>,
     thread: Option<JoinHandle<()>>,
     done: Arc<Mutex<Vec<io::Result<()>>>>,
 }
 
 impl Writer {
-    /// Starts the thread; it ends with this value, and gives the directory free.
+    /// Starts the thread. Dropping the writer stops it and unlocks the directory.
     pub(super) fn start(folder: DataDir, bell: Arc<Waker>) -> io::Result<Self> {
         let (sender, writes) = sync_channel(WAITING_MAX);
         let done = Arc::<Mutex<Vec<io::Result<()>>>>::default();
@@ -175,20 +177,20 @@ impl Writer {
         Ok(Self { sender: Some(sender), thread: Some(thread), done })
     }
 
-    /// Has it written; [`Writer::done`] tells when it is on the disk.
+    /// Queues a write. [`Writer::done`] reports when it is durable.
     pub(super) fn write(&self, write: Write) {
-        // The thread ends only after this value.
+        // The send cannot fail, because the thread outlives the sender.
         drop(self.sender.as_ref().map(|sender| sender.send(write)));
     }
 
-    /// What became of the writes since the last call, in their order.
+    /// Returns the results of the writes completed since the last call, in order.
     pub(super) fn done(&self) -> Vec<io::Result<()>> {
         std::mem::take(&mut *self.done.lock())
     }
 }
 
 impl Drop for Writer {
-    /// Waits for the last write: the directory is free then.
+    /// Waits for the last write, after which the directory is unlocked.
     fn drop(&mut self) {
         self.sender = None;
         drop(self.thread.take().map(JoinHandle::join));

@@ -1,52 +1,56 @@
-//! Who founds the cluster when several nodes with `--bootstrap` start together and none of them has one.
+//! Elects the node that bootstraps the cluster when several start together with `--bootstrap`.
 //!
-//! Each asks all the others, again and again. Who finds nobody that stands or drew a smaller number stands itself, says so,
-//! and asks once more: it founds the cluster when nobody else stands. Of two that stand the one with the greater number steps
-//! down, and the other one waits until it has. So of two that founded both would have asked after both had stood, and one
-//! of them would have seen the other.
+//! Each node draws a random rank and queries all others in rounds. A node that sees no candidate
+//! and no lower rank becomes a candidate and queries again. It bootstraps if it then sees no other
+//! candidate. Of two candidates, the one with the higher rank withdraws, and the other waits until
+//! it has.
 //!
-//! Who cannot be reached does not count: nodes that do not reach each other may found two clusters.
+//! Two nodes cannot both bootstrap: each queries after becoming a candidate, so at least one would
+//! see the other. Unreachable nodes do not count, however, so nodes on two sides of a partition may
+//! bootstrap two clusters.
 //!
-//! Source: Lamport, "A New Solution of Dijkstra's Concurrent Programming Problem", 1974, whose doorway this is.
+//! Source: the doorway in Lamport, "A New Solution of Dijkstra's Concurrent Programming Problem",
+//! 1974.
 
 #[cfg(test)]
 mod tests;
 
-/// What a node is that was asked for the map and has none.
+/// The state of a queried node that did not return a map.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Presence {
-    /// Nobody is there.
+    /// No process is reachable at the address.
     Absent,
-    /// Somebody is, who does not say what it is: it may be about to.
+    /// The address gave no usable reply. A process there may be about to bootstrap.
     Silent,
-    /// A process that is starting too.
+    /// The process is also starting.
     Starting {
-        /// What it drew; the greatest number: it founds no cluster.
+        /// Its random rank. `u128::MAX` means that it never bootstraps.
         rank: u128,
-        /// Whether it stands.
+        /// Whether it is a candidate to bootstrap.
         is_candidate: bool,
     },
 }
 
-/// What a node does next.
+/// A node's next step in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// It asks again, and does not stand.
+    /// Query again without being a candidate.
     Wait,
-    /// It stands, and asks again.
+    /// Become or remain a candidate, and query again.
     Stand,
-    /// It founds the cluster.
+    /// Bootstrap the cluster.
     Found,
 }
 
-/// What follows for the node that drew `rank` from a round in which `others` were asked, since `is_candidate` is as it is.
+/// Returns the next step of the node with `rank` after a round of queries. `is_candidate` must have
+/// been constant throughout the round.
 pub(crate) fn next(rank: u128, is_candidate: bool, others: &[Presence]) -> Next {
     let (mut is_clear, mut is_first) = (true, true);
     for other in others {
         match *other {
             Presence::Absent => {}
             Presence::Silent => (is_clear, is_first) = (false, is_first && is_candidate),
-            // One name may stand for all nodes, this one included.
+            // A DNS name may resolve to all nodes, including this one.
             Presence::Starting { rank: theirs, .. } if theirs == rank => {}
             Presence::Starting { rank: theirs, is_candidate: true } => {
                 is_clear = false;

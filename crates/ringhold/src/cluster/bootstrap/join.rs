@@ -1,7 +1,7 @@
-//! Finding a cluster before there is anything of a node: its map, asked for as a stranger.
+//! Fetches a cluster's map before this process is a member.
 //!
-//! The tables of keys need the cluster's seed, and the node's address depends on the way to the others, so this comes
-//! first, and blocks.
+//! This runs first and blocks, because the hash tables need the cluster's seed and the address to
+//! announce depends on the route to the other nodes.
 
 use std::fmt;
 use std::io::{self, Read as _, Write as _};
@@ -24,33 +24,34 @@ use crate::cluster::status::OtherVersion;
 use crate::peer::connection::next_frame;
 use crate::random::random_bytes;
 
-/// How long one address has to be reached, and to answer.
+/// Timeout for connecting to one address, and for each read and write.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two rounds over all addresses.
+/// Delay between two rounds over all addresses.
 const PAUSE: Duration = Duration::from_millis(100);
-/// Who may found the cluster waits so long for somebody who is there and says nothing.
+/// How long a node that may bootstrap waits for unresponsive peers before it ignores them.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// An address beyond this machine, for finding out which of its own addresses leads there; nothing is sent to it.
+/// An off-host address (TEST-NET-3) used only to look up the local address of the default route.
+/// Nothing is sent to it.
 const ELSEWHERE: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::new(203, 0, 113, 1)), 9);
 
-/// A cluster that was found.
+/// An existing cluster that discovery found.
 #[derive(Debug)]
 pub(crate) struct Found {
-    /// Its map.
+    /// The cluster's map.
     pub(crate) map: Arc<Map>,
-    /// Every address of those that were named.
+    /// All addresses to which the seed names resolved.
     pub(crate) seeds: Vec<SocketAddr>,
 }
 
-/// Nobody told the map in time: each address that was tried, and why not.
+/// The error returned when no node supplied the cluster map in time.
 #[derive(Debug)]
 pub struct Unreachable {
-    /// The addresses and the last error of each.
+    /// Each address that was tried, with its last error.
     pub tried: Vec<(String, io::Error)>,
 }
 
 impl Unreachable {
-    /// Whether asking again does not help.
+    /// Returns whether retrying cannot help.
     pub(crate) fn is_final(&self) -> bool {
         self.tried.iter().any(|(_, error)| is_final(error))
     }
@@ -70,12 +71,12 @@ impl fmt::Display for Unreachable {
     }
 }
 
-/// Asks the nodes at `join` for the cluster's map, again and again until `deadline`, and proves to them that it knows the
-/// `secret`. `own` is where this node listens.
+/// Requests the map from the nodes at `join`, authenticating with `secret` and retrying until
+/// `deadline`. `own` is this node's peer address, which is skipped.
 ///
 /// # Errors
 ///
-/// [`Unreachable`]: nobody told it.
+/// [`Unreachable`] if no node returned the map.
 pub(crate) fn find(
     join: &[String],
     (own, secret): (SocketAddr, &Secret),
@@ -95,12 +96,13 @@ pub(crate) fn find(
     }
 }
 
-/// As [`find`], of a node that decides alone by its log; `None`: none of the `others` can have gone on without it, since at their
-/// addresses nothing listens, or a process is starting.
+/// Like [`find`], for a node that is the sole voter according to its log. Returns `None` if every
+/// address in `others` refuses connections or belongs to a starting process, so that no peer can
+/// have continued without this node.
 ///
 /// # Errors
 ///
-/// [`Unreachable`]: until `deadline` somebody has said nothing.
+/// [`Unreachable`] if a peer stayed unresponsive until `deadline`.
 pub(crate) fn find_unless_gone(
     others: &[String],
     (own, secret): (SocketAddr, &Secret),
@@ -126,12 +128,13 @@ pub(crate) fn find_unless_gone(
     }
 }
 
-/// As [`find`], of a node that may found the cluster when none of those at `join` has one; `None`: it is to do so. What it
-/// is about to do is said by the `doorkeeper` until it has.
+/// Like [`find`], for a node that may bootstrap if no node at `join` has a cluster. Returns `None`
+/// if it won the election and must bootstrap. `doorkeeper` reports its candidacy to the other nodes
+/// meanwhile.
 ///
 /// # Errors
 ///
-/// [`Unreachable`]: somebody else is to found it, and has not until `deadline`.
+/// [`Unreachable`] if another node should bootstrap but has not done so by `deadline`.
 pub(crate) fn find_or_found(
     join: &[String],
     (own, secret): (SocketAddr, &Secret),
@@ -165,15 +168,15 @@ pub(crate) fn find_or_found(
     }
 }
 
-/// What came of asking every address once.
+/// The result of querying every address once.
 #[derive(Default)]
 struct Round {
-    /// The map, if somebody told it: nobody was asked after that.
+    /// The map, if a node returned it. The remaining addresses were then not queried.
     map: Option<Arc<Map>>,
-    /// Every address of those that were named.
+    /// All addresses to which the seed names resolved.
     seeds: Vec<SocketAddr>,
     tried: Vec<(String, io::Error)>,
-    /// What those are that were asked in vain.
+    /// The states of the nodes that did not return a map.
     others: Vec<Presence>,
 }
 
@@ -182,7 +185,7 @@ impl Round {
         let mut round = Self::default();
         for name in join {
             let addresses: Vec<SocketAddr> = match name.to_socket_addrs() {
-                // One name may stand for all nodes, this one included.
+                // A DNS name may resolve to all nodes, including this one.
                 Ok(addresses) => addresses.filter(|address| *address != own).collect(),
                 Err(error) => {
                     round.tried.push((name.clone(), error));
@@ -206,10 +209,10 @@ impl Round {
     }
 }
 
-/// Asks one node; what it is, and why it did not tell the map.
+/// Requests the map from one node. On failure, returns that node's state and the error.
 fn ask(address: SocketAddr, secret: &Secret) -> Result<Arc<Map>, (Presence, io::Error)> {
     let mut stream = TcpStream::connect_timeout(&address, ANSWER_TIMEOUT).map_err(|error| {
-        // Who says nothing at all may be cut off from here, with a cluster around it.
+        // After a timeout, the node may be part of a cluster behind a network partition.
         let is_gone = error.kind() != io::ErrorKind::TimedOut;
         (if is_gone { Presence::Absent } else { Presence::Silent }, error)
     })?;
@@ -229,7 +232,7 @@ fn ask(address: SocketAddr, secret: &Secret) -> Result<Arc<Map>, (Presence, io::
     Err((Presence::Silent, io::Error::other("it answered with something else than the map")))
 }
 
-/// Proves the secret, asks for the map, and takes the answer.
+/// Authenticates, requests the map and returns the reply.
 fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
     stream.set_read_timeout(Some(ANSWER_TIMEOUT))?;
     stream.set_write_timeout(Some(ANSWER_TIMEOUT))?;
@@ -264,7 +267,7 @@ fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
     }
 }
 
-/// Reads some more; `silence`: what it means when nothing comes.
+/// Appends the next bytes from `stream` to `input`. `silence` is the error message for a timeout.
 fn read(stream: &mut TcpStream, input: &mut Vec<u8>, silence: &'static str) -> io::Result<()> {
     let mut scratch = [0; 4000];
     match stream.read(&mut scratch) {
@@ -278,17 +281,19 @@ fn read(stream: &mut TcpStream, input: &mut Vec<u8>, silence: &'static str) -> i
     }
 }
 
-/// Whether a node has another secret, or speaks another version: asking again does not help.
+/// Returns whether the error is a mismatch of secret or protocol version, which retrying cannot
+/// fix.
 fn is_final(error: &io::Error) -> bool {
     let Some(cause) = error.get_ref() else { return false };
     cause.downcast_ref() == Some(&Unproven::WrongSecret) || cause.is::<OtherVersion>()
 }
 
-/// The address of this machine from which `target` is reached; without one, that which leads to others at all.
+/// Returns the local address that routes to `target`, or that of the default route if there is no
+/// target.
 ///
 /// # Errors
 ///
-/// The machine has no way there.
+/// Fails if there is no such route.
 pub(crate) fn own_address(target: Option<SocketAddr>) -> io::Result<IpAddr> {
     let target = target.unwrap_or(ELSEWHERE);
     let any: IpAddr = match target {
@@ -296,7 +301,7 @@ pub(crate) fn own_address(target: Option<SocketAddr>) -> io::Result<IpAddr> {
         SocketAddr::V6(_) => std::net::Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((any, 0))?;
-    // A UDP socket that is connected sends nothing; the system only chooses the way.
+    // Connecting a UDP socket sends nothing; the kernel only selects the route.
     socket.connect(target)?;
     socket.local_addr().map(|address| address.ip())
 }

@@ -1,4 +1,4 @@
-//! The peer listener of a process that is no node yet: who dials it is heard, and perhaps answered.
+//! Serves the peer port during startup, before the process is a node.
 
 use std::io;
 use std::net::TcpListener;
@@ -16,22 +16,22 @@ use ringhold_node::membership::peers::Dialler;
 use crate::clock::Clock;
 use crate::peer::connections::Connections;
 
-/// The most events taken from the kernel at once.
+/// Maximum number of events taken per poll.
 const EVENTS_PER_TURN: usize = 64;
-/// How long it takes at most until the doorkeeper sees that it is over.
+/// Poll timeout, which bounds how long the responder thread takes to stop.
 const TURN_MAX: Duration = Duration::from_millis(10);
 
-/// What follows from a frame.
+/// The action to take on a received frame.
 pub(crate) enum Heard {
-    /// Nothing yet.
+    /// Keep waiting.
     Nothing,
-    /// An answer, one frame.
+    /// Reply with this frame.
     Answer(Vec<u8>),
-    /// Its sender is sent away.
+    /// Close the connection.
     Closed,
 }
 
-/// The listener, with connections and a queue of events of its own.
+/// The peer listener with its own connections and event queue.
 pub(crate) struct BootstrapListener {
     poll: Poll,
     events: Events,
@@ -40,7 +40,7 @@ pub(crate) struct BootstrapListener {
 }
 
 impl BootstrapListener {
-    /// At this listener, for who knows the secret.
+    /// Starts accepting connections on `listener` from peers that have `secret`.
     pub(crate) fn open(listener: &TcpListener, secret: &Secret) -> io::Result<Self> {
         let poll = Poll::new()?;
         let registry = poll.registry().try_clone()?;
@@ -49,12 +49,12 @@ impl BootstrapListener {
         Ok(Self { poll, events, connections, clock: Clock::start() })
     }
 
-    /// Whether nobody is there.
+    /// Returns whether no connection is open.
     pub(crate) fn is_empty(&self) -> bool {
         self.connections.is_empty()
     }
 
-    /// Waits at most for `wait`, and has each frame that has come heard.
+    /// Waits up to `wait` for events and passes each received frame to `hear`.
     pub(crate) fn turn(
         &mut self,
         wait: Duration,
@@ -74,7 +74,7 @@ impl BootstrapListener {
         for (connection, heard) in heard {
             match heard {
                 Heard::Nothing => {}
-                // Who does not take its answer asks again.
+                // If the reply is dropped, the peer retries.
                 Heard::Answer(frame) => drop(self.connections.send(connection, frame)),
                 Heard::Closed => self.connections.close(connection),
             }
@@ -85,10 +85,11 @@ impl BootstrapListener {
     }
 }
 
-/// A thread that tells who asks for the map that this process is starting too. It ends with this value.
+/// A thread that answers map requests by reporting that this process is also starting. Dropping the
+/// value stops the thread.
 #[derive(Debug)]
 pub(crate) struct Doorkeeper {
-    /// What this process drew to be told from others that start.
+    /// This process's random rank in the bootstrap election.
     pub(crate) rank: u128,
     said: Arc<Said>,
     thread: Option<JoinHandle<()>>,
@@ -101,7 +102,7 @@ struct Said {
 }
 
 impl Doorkeeper {
-    /// Begins to answer at `listener`. `rank`: see [`Control::Starting`].
+    /// Starts answering on `listener`. See [`Control::Starting`] for `rank`.
     pub(crate) fn start(
         listener: &TcpListener,
         (secret, rank): (&Secret, u128),
@@ -127,7 +128,7 @@ impl Doorkeeper {
         Ok(Self { rank, said, thread: Some(thread) })
     }
 
-    /// Says from now on whether this process is about to found the cluster.
+    /// Sets whether replies report this process as a candidate to bootstrap.
     pub(crate) fn set_candidate(&self, is_candidate: bool) {
         self.said.is_candidate.store(is_candidate, Ordering::SeqCst);
     }
@@ -181,7 +182,7 @@ mod tests {
         while proved.try_recv().is_err() {
             foyer.turn(TURN_MAX, |_| Heard::Nothing).expect("it is open");
         }
-        // The frame and the end are there before the next look.
+        // The frame and the EOF both arrive before the next poll.
         go.send(()).expect("it waits");
         dialler.join().expect("it does not panic");
         let mut heard = Vec::new();

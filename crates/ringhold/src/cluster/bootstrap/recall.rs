@@ -1,7 +1,9 @@
-//! Waiting for a call before this node founds a cluster: its predecessor may have had others, and they may have its data.
+//! Waits briefly for a recall before this node bootstraps a cluster. The previous process at this
+//! address may have had peers that still hold its data.
 //!
-//! They dial the address of a node that is gone all the time ([`ringhold_node::membership::peers::Call`]), so whoever is called is called
-//! at once. Until then nothing of the node is there that a client could talk to.
+//! Those peers keep dialing the address of a lost node
+//! ([`ringhold_node::membership::peers::Call`]), so a recall arrives almost immediately. The node
+//! serves no clients until the wait is over.
 
 use std::io;
 use std::net::TcpListener;
@@ -13,17 +15,19 @@ use ringhold_node::membership::peers::{Call, Dialler, FOLLOWS};
 use super::listener::{BootstrapListener, Heard};
 use crate::clock::Clock;
 
-/// How long a node that founds a cluster listens first: twice as long as a caller needs, and a node is still ready within
-/// 50 ms.
+/// How long a node listens before it bootstraps. This is twice what a recalling peer needs, and
+/// still lets a node be ready within 50 ms.
 const CALL_TIMEOUT: Duration = Duration::from_millis(25);
-/// Who has dialled by then has so long to say what for, and to call.
+/// The extended wait once a peer has connected, which gives it time to identify itself and send the
+/// recall.
 const GREETING_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Waits at `listener` for a cluster that has a node called `name`; `None`: nobody has called.
+/// Waits on `listener` for a recall from a cluster that has a node called `name`. Returns `None` if
+/// none arrives.
 ///
 /// # Errors
 ///
-/// The system refused an event queue.
+/// Fails if the event queue cannot be created or polled.
 pub(crate) fn await_call(
     listener: &TcpListener,
     (name, secret): (&str, &Secret),
@@ -45,11 +49,11 @@ pub(crate) fn await_call(
                     called = Some(call);
                     return Heard::Answer(FOLLOWS.to_vec());
                 }
-                // Who has lost a node here calls next.
+                // A peer that has lost a node at this address sends its recall next.
                 Dialler::Bereaved => is_expected = true,
                 Dialler::Caller(_) | Dialler::Other => {}
             }
-            // Whoever it is dials again.
+            // Any other peer will reconnect.
             Heard::Closed
         })?;
     }

@@ -1,4 +1,4 @@
-//! Every order in which three nodes can start and ask each other.
+//! Checks the election in every interleaving of three starting nodes.
 
 use std::collections::BTreeSet;
 
@@ -6,20 +6,20 @@ use super::{Next, Presence, next};
 
 const NODES: usize = 3;
 
-/// How far a node is.
+/// A node's progress in the election.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Stage {
     Off,
     Asking {
         is_candidate: bool,
     },
-    /// It has decided to found the cluster, and nobody can know yet.
+    /// The node has decided to bootstrap, but other nodes cannot see that yet.
     Founding,
     Founded,
     Joined,
 }
 
-/// A node, and what it has heard in this round.
+/// A node and the replies that it has received in the current round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Node {
     stage: Stage,
@@ -28,7 +28,7 @@ struct Node {
 
 type World = [Node; NODES];
 
-/// What `world` becomes when node `idx` does its next step; `None`: it has nothing to do any more.
+/// Returns the state after node `idx` takes its next step, or `None` if that node has finished.
 fn step(world: &World, idx: usize) -> Option<World> {
     let mut after = *world;
     let node = &mut after[idx];
