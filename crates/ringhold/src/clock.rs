@@ -192,12 +192,12 @@ mod tests {
         let checks = std::cell::Cell::new(0);
         let check = |_: &mut Clock| checks.set(checks.get() + 1);
         shared.now_unchecked(check);
-        assert_eq!(checks.get(), 0, "who relies on no lease need not know");
+        assert_eq!(checks.get(), 0, "an unchecked read does not look for jumps");
         shared.now(check);
         assert_eq!(checks.get(), 1);
         shared.until.store(u64::MAX, Ordering::Relaxed);
         shared.now(check);
-        assert_eq!(checks.get(), 1, "once is enough");
+        assert_eq!(checks.get(), 1, "a jump is checked only once");
     }
 
     #[test]
@@ -208,6 +208,6 @@ mod tests {
         assert!(first.unix_micros.abs_diff(wall_nanos() / 1000) < 1_000_000);
         // Simulate preemption between the two readings.
         clock.node.read(boot_nanos(), wall_nanos() + 2 * JUMP_NANOS);
-        assert!(!clock.has_jumped(), "nobody has set the machine's clock");
+        assert!(!clock.has_jumped(), "preemption is not mistaken for a clock jump");
     }
 }

@@ -142,57 +142,61 @@ impl fmt::Display for ClusterError {
         match self {
             Self::DataDir(error) => error.fmt(f),
             Self::SecretFile { path, source } => {
-                write!(f, "secret-file: {} cannot be read: {source}", path.display())
+                write!(f, "secret-file: cannot read {}: {source}", path.display())
             }
             Self::Secret { path, source } => {
-                write!(f, "secret-file: {} holds no secret: {source}", path.display())
+                write!(f, "secret-file: {} does not contain a valid secret: {source}", path.display())
             }
             Self::Unreachable(error) => error.fmt(f),
             Self::CutOff { peers } => write!(
                 f,
-                "data-dir: this node decided alone, and the others ({}) say nothing, so they may have gone on without it: mend \
-                 the network, or, if they are gone, start it once with --force-alone",
+                "data-dir: this node was the sole voter and its peers ({}) do not respond, so \
+                 they may have continued without it: fix the network or, if they are gone, start \
+                 it once with --force-alone",
                 peers.join(", ")
             ),
             Self::Differs { setting, told, has } => write!(
                 f,
-                "{setting}: this node was told {told}, and its cluster has {has}: leave --{setting} out"
+                "{setting}: configured as {told}, but the cluster uses {has}: omit --{setting}"
             ),
             Self::Unknown => f.write_str(
-                "data-dir: its log was never begun: name a running node of the cluster with --join, or use another directory",
+                "data-dir: the metadata log was never initialized: pass a running node of the \
+                 cluster to --join, or use another directory",
             ),
             Self::OtherCluster => f.write_str(
-                "data-dir: it belongs to another cluster than the nodes named with --join: use another directory, leave --join \
-                 out, or give up what it has with --rejoin-empty; if one of them has founded a cluster by mistake, with --bootstrap \
-                 while no other node was up, stop it and start it again after this one, with --rejoin-empty if it has a --data-dir",
+                "data-dir: the directory belongs to another cluster than the nodes given with \
+                 --join: use another directory, omit --join, or discard its log with \
+                 --rejoin-empty; if one of those nodes bootstrapped a cluster by mistake \
+                 (--bootstrap while no other node was up), stop it and restart it after this \
+                 node, with --rejoin-empty if it has a --data-dir",
             ),
             Self::OtherNode { name } => write!(
                 f,
-                "data-dir: it belongs to the node {name}: start it with --node {name}, use another directory, or give up what it \
-                 has with --rejoin-empty"
+                "data-dir: the directory belongs to node {name}: start with --node {name}, use \
+                 another directory, or discard its log with --rejoin-empty"
             ),
             Self::NobodyToRejoin => f.write_str(
-                "rejoin-empty: no cluster has called this node back, and its log was left as it is: name a running node of the \
-                 cluster with --join",
+                "rejoin-empty: no cluster recalled this node, so its log was left unchanged: pass \
+                 a running node of the cluster to --join",
             ),
             Self::NotReachable { peer } => write!(
                 f,
-                "peer: nodes on other machines cannot reach {peer}: listen with --peer on an address of this machine that \
-                 they reach, or name it with --announce-peer HOST:PORT"
+                "peer: nodes on other machines cannot reach {peer}: set --peer to an address that \
+                 they can reach, or announce one with --announce-peer HOST:PORT"
             ),
             Self::NoAddress(error) => write!(
                 f,
-                "announce-peer: this machine has no address under which other nodes could reach it ({error}): name one with \
-                 --announce-peer HOST:PORT"
+                "announce-peer: found no address at which other nodes can reach this machine \
+                 ({error}): set one with --announce-peer HOST:PORT"
             ),
             Self::NotAdmitted { within } => write!(
                 f,
-                "join: the cluster was found, but did not take this node in within {} s: see whether most of its voters are \
-                 running, and whether they reach this node's --peer address",
+                "join: timed out after {} s waiting for the cluster to admit this node: check \
+                 that a quorum of voters is running and can reach this node's --peer address",
                 within.as_secs()
             ),
             Self::Ended(why) => why.fmt(f),
-            Self::System(error) => write!(f, "the system refused what a node needs: {error}"),
+            Self::System(error) => write!(f, "cannot allocate system resources for the node: {error}"),
         }
     }
 }
@@ -361,7 +365,7 @@ impl Entry {
             ..Announcement::of(nonce, raft_id, &peer)
         };
         let durability = if self.data.is_some() { Durability::Disk } else { Durability::Memory };
-        let name = NodeName::new(&settings.node).expect("the settings were checked");
+        let name = NodeName::new(&settings.node).expect("the settings were validated");
         Ok(Identity { name, announced, seed: random()?, durability })
     }
 
@@ -468,7 +472,7 @@ impl Drop for Cluster {
         drop(self.bell.wake());
         if let Some(thread) = self.thread.take() {
             let is_sound = thread.join().is_ok();
-            assert!(is_sound || std::thread::panicking(), "the cluster's thread does not panic");
+            assert!(is_sound || std::thread::panicking(), "the cluster thread panicked");
         }
     }
 }

@@ -77,44 +77,45 @@ pub(crate) fn words(map: &Map, decision: &Decision) -> String {
     let mut sentences = vec![format!("{name} had {}.", amount(*cause, decision.before()))];
     sentences.extend(decision.shifts.iter().map(|shift| shift_words(map, shift)));
     sentences.push(match chosen.means {
-        Means::Nothing => "No way was found to make it less.".to_owned(),
+        Means::Nothing => "No move was found that would reduce this.".to_owned(),
         Means::HandOvers | Means::Copies | Means::Clients => {
             let most = amount(*cause, chosen.level);
-            format!("That was to leave no node with more than {most}.")
+            format!("The plan was to leave no node with more than {most}.")
         }
     });
     if let Some(slot) = decision.heaviest {
         let number = slot.number();
-        sentences.push(format!("Slot {number} has most of it, and cannot be divided."));
+        sentences.push(format!("Slot {number} accounts for most of it and cannot be split."));
     }
     sentences.extend(decision.refused.iter().filter_map(|refused| {
         let (most, len) = (amount(*cause, refused.level), refused.len);
         match refused.means {
             Means::Nothing => None,
-            Means::HandOvers => Some(format!("To move no data would have left {most}.")),
+            Means::HandOvers => Some(format!("Without moving any data, the maximum would have been {most}.")),
             Means::Copies => {
-                Some(format!("To move {len} bytes of data as well would have left {most}."))
+                Some(format!("Also moving {len} of data would have left {most}."))
             }
             Means::Clients => Some(format!(
-                "It sends on requests for other nodes: clients that ask all nodes, or know where keys are, would leave it {most}."
+                "The node forwards requests to other nodes: with clients that use all nodes or \
+                 route by key, it would have {most}."
             )),
         }
     }));
     sentences.extend(decision.outcome.map(|outcome| {
         match outcome {
             Outcome::Measured { level } => {
-                format!("Measured afterwards: {} at most.", amount(*cause, level))
+                format!("Measured afterward: at most {}.", amount(*cause, level))
             }
             Outcome::Disturbed => {
-                "Nodes came or went meanwhile, so that it cannot be said what came of it."
+                "Nodes joined or left in the meantime, so the result could not be measured."
                     .to_owned()
             }
             Outcome::GivenUp => {
-                "Slots did not get to where they were to go for a minute, and stay where they are."
+                "The slots did not reach their targets for a minute and stay where they are."
                     .to_owned()
             }
             Outcome::Cancelled => {
-                "The balancer was paused meanwhile: slots that had not gone stay where they are."
+                "The balancer was paused, so slots that had not moved yet stay where they are."
                     .to_owned()
             }
         }
@@ -130,6 +131,6 @@ fn shift_words(map: &Map, shift: &Shift) -> String {
     };
     match shift.is_copied {
         true => format!("{slots} moved from {from} to {to}."),
-        false => format!("{slots} handed over from {from} to {to}, which had copies."),
+        false => format!("{slots} handed over from {from} to {to}, which already had replicas."),
     }
 }

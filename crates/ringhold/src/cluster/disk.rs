@@ -53,17 +53,18 @@ impl fmt::Display for DataDirError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unusable { path, source } => {
-                write!(f, "data-dir: {} cannot be used: {source}", path.display())
+                write!(f, "data-dir: cannot use {}: {source}", path.display())
             }
             Self::InUse { path } => write!(
                 f,
-                "data-dir: {} is in use by another running node: stop it, or name another directory",
+                "data-dir: {} is in use by another running node: stop that node or use another \
+                 directory",
                 path.display()
             ),
             Self::Damaged { path, source } => {
                 write!(
                     f,
-                    "data-dir: {} cannot be continued: {source}, which --rejoin-empty does",
+                    "data-dir: cannot recover {}: {source} (--rejoin-empty does this)",
                     path.display()
                 )
             }
@@ -138,7 +139,7 @@ impl DataDir {
     fn write(&self, file: &mut Option<File>, write: Write) -> io::Result<()> {
         match write {
             Write::Append(bytes) => {
-                let file = file.as_mut().ok_or_else(|| io::Error::other("no log was begun"))?;
+                let file = file.as_mut().ok_or_else(|| io::Error::other("cannot append before the log is created"))?;
                 file.write_all(&bytes)?;
                 file.sync_data()
             }
@@ -216,21 +217,21 @@ mod tests {
     #[test]
     fn a_directory_has_one_process_and_its_log_is_checked() {
         let path = std::env::temp_dir().join(format!("ringhold-data-{}", std::process::id()));
-        let (first, recovered) = DataDir::open(&path).expect("it is made");
+        let (first, recovered) = DataDir::open(&path).expect("the directory can be created");
         assert!(matches!(recovered, Log::None));
         assert!(matches!(DataDir::open(&path), Err(DataDirError::InUse { .. })));
         let mut file = None;
-        first.write(&mut file, Write::Replace(b"no ".to_vec())).expect("there is room");
-        first.write(&mut file, Write::Append(b"log".to_vec())).expect("there is room");
-        assert_eq!(std::fs::read(path.join(LOG)).expect("it is there"), b"no log");
+        first.write(&mut file, Write::Replace(b"no ".to_vec())).expect("the log can be replaced");
+        first.write(&mut file, Write::Append(b"log".to_vec())).expect("the log can be appended to");
+        assert_eq!(std::fs::read(path.join(LOG)).expect("the log exists"), b"no log");
         drop(first);
-        let (again, damaged) = DataDir::open(&path).expect("nobody has it");
-        let Log::Broken(why) = damaged else { panic!("it is no log: {damaged:?}") };
+        let (again, damaged) = DataDir::open(&path).expect("the directory is unlocked");
+        let Log::Broken(why) = damaged else { panic!("expected a damaged log, got {damaged:?}") };
         assert!(why.to_string().contains("--rejoin-empty"), "{why}");
-        again.set_aside().expect("it is there");
+        again.set_aside().expect("the log can be renamed");
         drop(again);
-        let (_, none) = DataDir::open(&path).expect("nobody has it");
+        let (_, none) = DataDir::open(&path).expect("the directory is unlocked");
         assert!(matches!(none, Log::None));
-        std::fs::remove_dir_all(path).expect("it was there");
+        std::fs::remove_dir_all(path).expect("the directory can be removed");
     }
 }

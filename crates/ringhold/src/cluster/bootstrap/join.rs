@@ -59,14 +59,14 @@ impl Unreachable {
 
 impl fmt::Display for Unreachable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("join: no node of a cluster was found (")?;
+        f.write_str("join: cannot reach any cluster member (")?;
         for (idx, (address, error)) in self.tried.iter().enumerate() {
             let between = if idx == 0 { "" } else { "; " };
             write!(f, "{between}{address}: {error}")?;
         }
         f.write_str(
-            "): name the --peer address of a running node; the first node of a cluster is started without --join, or with \
-             --bootstrap",
+            "): pass the --peer address of a running node; start the first node of a cluster \
+             without --join, or with --bootstrap",
         )
     }
 }
@@ -221,7 +221,7 @@ fn ask(address: SocketAddr, secret: &Secret) -> Result<Arc<Map>, (Presence, io::
         let presence = Presence::Starting { rank, is_candidate };
         return Err((
             presence,
-            io::Error::other("it is starting too, and no member of a cluster yet"),
+            io::Error::other("the node is still starting and is not a cluster member yet"),
         ));
     }
     if let Control::MapWhole { map } = control
@@ -229,7 +229,7 @@ fn ask(address: SocketAddr, secret: &Secret) -> Result<Arc<Map>, (Presence, io::
     {
         return Ok(map);
     }
-    Err((Presence::Silent, io::Error::other("it answered with something else than the map")))
+    Err((Presence::Silent, io::Error::other("unexpected reply to the map request")))
 }
 
 /// Authenticates, requests the map and returns the reply.
@@ -241,7 +241,7 @@ fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
     loop {
         match handshake.step(&mut input) {
             Ok(Step::Wait) => {
-                read(stream, &mut input, "it does not greet: is it starting too?")?;
+                read(stream, &mut input, "timed out waiting for the handshake; the node may still be starting")?;
             }
             Ok(Step::Send(bytes)) => stream.write_all(&bytes)?,
             Ok(Step::Done(bytes)) => break stream.write_all(&bytes)?,
@@ -253,16 +253,16 @@ fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
         stream.write_all(&[&len.to_le_bytes(), &frame[..]].concat())?;
     }
     loop {
-        let whole = next_frame(&input).map_err(|_| io::Error::other("it sends no frames"))?;
+        let whole = next_frame(&input).map_err(|_| io::Error::other("invalid frame in the reply"))?;
         match whole {
             Some((frame, _)) => {
                 if let Some(theirs) = refused_by(frame) {
                     return Err(io::Error::other(OtherVersion { theirs }));
                 }
                 let control = Control::from_bytes(frame);
-                return control.map_err(|_| io::Error::other("it does not answer as a node does"));
+                return control.map_err(|_| io::Error::other("the reply is not a Ringhold peer message"));
             }
-            None => read(stream, &mut input, "it is no member of a cluster yet")?,
+            None => read(stream, &mut input, "timed out waiting for the map; the node is not a cluster member yet")?,
         }
     }
 }
@@ -271,7 +271,7 @@ fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
 fn read(stream: &mut TcpStream, input: &mut Vec<u8>, silence: &'static str) -> io::Result<()> {
     let mut scratch = [0; 4000];
     match stream.read(&mut scratch) {
-        Ok(0) => Err(io::Error::other("it closed the connection")),
+        Ok(0) => Err(io::Error::other("connection closed by peer")),
         Ok(len) => {
             input.extend_from_slice(&scratch[..len]);
             Ok(())

@@ -153,50 +153,50 @@ mod tests {
 
     #[test]
     fn who_says_something_and_leaves_is_heard_and_gone() {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        listener.set_nonblocking(true).expect("it is a socket");
-        let address = listener.local_addr().expect("it listens");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
+        listener.set_nonblocking(true).expect("the socket can be made nonblocking");
+        let address = listener.local_addr().expect("the listener has an address");
         let mut foyer =
-            BootstrapListener::open(&listener, &Secret::default()).expect("there are descriptors");
+            BootstrapListener::open(&listener, &Secret::default()).expect("the event queue can be created");
         let (to_main, proved) = sync_channel(1);
         let (go, to_go) = sync_channel(1);
         let dialler = std::thread::Builder::new().spawn(move || {
-            let mut stream = TcpStream::connect(address).expect("it listens");
+            let mut stream = TcpStream::connect(address).expect("the listener accepts connections");
             let mut handshake = Handshake::dialled(Secret::default(), [7; 32]);
             let (mut input, mut scratch) = (Vec::new(), [0; 100]);
             loop {
-                match handshake.step(&mut input).expect("the secret is the same") {
+                match handshake.step(&mut input).expect("both sides have the same secret") {
                     Step::Wait => {
-                        let len = stream.read(&mut scratch).expect("it answers");
+                        let len = stream.read(&mut scratch).expect("the listener replies");
                         input.extend_from_slice(&scratch[..len]);
                     }
-                    Step::Send(bytes) => stream.write_all(&bytes).expect("it reads"),
+                    Step::Send(bytes) => stream.write_all(&bytes).expect("the connection is open"),
                     Step::Done(_) => break,
                 }
             }
-            to_main.send(()).expect("it waits");
-            to_go.recv().expect("it comes");
-            stream.write_all(&[1, 0, 0, 0, 9]).expect("it reads");
+            to_main.send(()).expect("the test thread is waiting");
+            to_go.recv().expect("the test thread signals");
+            stream.write_all(&[1, 0, 0, 0, 9]).expect("the connection is open");
         });
-        let dialler = dialler.expect("there are threads");
+        let dialler = dialler.expect("the thread can be spawned");
         while proved.try_recv().is_err() {
-            foyer.turn(TURN_MAX, |_| Heard::Nothing).expect("it is open");
+            foyer.turn(TURN_MAX, |_| Heard::Nothing).expect("polling succeeds");
         }
         // The frame and the EOF both arrive before the next poll.
-        go.send(()).expect("it waits");
-        dialler.join().expect("it does not panic");
+        go.send(()).expect("the client thread is waiting");
+        dialler.join().expect("the client thread does not panic");
         let mut heard = Vec::new();
         for _ in 0..1000 {
             let hear = |frame: &[u8]| {
                 heard.extend_from_slice(frame);
                 Heard::Nothing
             };
-            foyer.turn(TURN_MAX, hear).expect("it is open");
+            foyer.turn(TURN_MAX, hear).expect("polling succeeds");
             if foyer.is_empty() {
                 break;
             }
         }
-        assert!(foyer.is_empty(), "it was told of the end");
+        assert!(foyer.is_empty(), "the listener noticed the EOF");
         assert_eq!(heard, [9]);
     }
 }

@@ -78,7 +78,7 @@ fn nodes_that_start_together_found_one_cluster_in_every_order() {
         ends += usize::from(nexts.is_empty());
         left.extend(nexts.into_iter().filter(|next| seen.insert(*next)));
     }
-    assert!(ends > 0, "somebody founds it, and all are in it");
+    assert!(ends > 0, "some run ends with all nodes in the cluster");
 }
 
 #[test]
@@ -86,5 +86,5 @@ fn who_cannot_found_a_cluster_is_not_waited_for() {
     let joining = Presence::Starting { rank: u128::MAX, is_candidate: false };
     assert_eq!(next(7, false, &[joining, Presence::Absent]), Next::Stand);
     assert_eq!(next(7, true, &[joining, Presence::Absent]), Next::Found);
-    assert_eq!(next(7, true, &[Presence::Silent]), Next::Stand, "it may be founding one");
+    assert_eq!(next(7, true, &[Presence::Silent]), Next::Stand, "an unresponsive node may be bootstrapping");
 }
