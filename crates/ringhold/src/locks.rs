@@ -1,5 +1,5 @@
-//! The locks of the shards: those of `parking_lot`; under `cfg(shuttle)` those of shuttle, so that a test chooses who
-//! gets a lock when, and finds out when nobody can.
+//! The lock types for shards. They come from `parking_lot`, or from shuttle under `cfg(shuttle)`,
+//! so that tests can control the lock order and detect deadlocks.
 
 #[cfg(not(all(test, shuttle)))]
 pub(crate) use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -7,7 +7,7 @@ pub(crate) use parking_lot::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 #[cfg(all(test, shuttle))]
 pub(crate) use shuttle::sync::{RwLockReadGuard, RwLockWriteGuard};
 
-/// Shuttle's lock under `parking_lot`'s interface.
+/// Shuttle's lock with the interface of `parking_lot`.
 #[cfg(all(test, shuttle))]
 #[derive(Debug)]
 pub(crate) struct RwLock<T>(shuttle::sync::RwLock<T>);

@@ -1,9 +1,12 @@
-//! What happens in a cluster, for those who watch it: each map that this node acts on beside the one before it, in words.
+//! The cluster event stream, derived by comparing each applied map with the previous one.
 //!
-//! The events of one map are a *batch*, written as `text/event-stream` (WHATWG HTML, "Server-sent events"). The last of them
-//! is the map itself, and it alone has an id: the map's index. So who lost its connection in the middle of a batch is told all
-//! of it again, and nobody misses any. Batches are kept until newer ones need their room, [`KEPT_LEN`] bytes together; there is
-//! nothing for each reader. Between batches stand this node's own notices, which no other node tells, and which have no id.
+//! The events of one map form a *batch*, encoded as `text/event-stream` (WHATWG HTML, "Server-sent
+//! events"). The last event of a batch describes the map itself and is the only one with an id, the
+//! map index. A client that reconnects in the middle of a batch therefore receives the whole batch
+//! again and misses nothing.
+//!
+//! The newest [`KEPT_LEN`] bytes of batches are retained, and there is no per-client state. This
+//! node's own notices appear between batches. They have no id, and no other node reports them.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,25 +18,26 @@ use serde_json::{Value, json};
 
 use super::{Notice, decision_json, settings_json, state_name};
 
-/// The bytes of batches that are kept: with less than one kilobyte each, those of some thousand maps.
+/// Maximum bytes of retained batches. A batch is usually under 1 KB, so this covers a few thousand
+/// maps.
 const KEPT_LEN: usize = 1 << 20;
-/// A reader is handed whole batches until they have so many bytes.
+/// A chunk for a client takes whole batches until it has this many bytes.
 const TOLD_LEN: usize = 64 * 1024;
 
-/// The most notices that are kept; each kind comes once in ten seconds at most.
+/// Maximum number of retained notices. Each kind occurs at most once in ten seconds.
 const NOTICES_MAX: usize = 64;
 
-/// The latest events.
+/// The recent events and notices.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     batches: VecDeque<Batch>,
-    /// The bytes of all.
+    /// Total size of `batches` in bytes.
     len: usize,
-    /// The index of the map before the oldest batch.
+    /// The index of the map that precedes the oldest batch.
     since: u64,
-    /// The latest notices, as events.
+    /// The most recent notices, encoded as events.
     notices: VecDeque<String>,
-    /// How many there were.
+    /// Number of notices since the node started.
     notice_count: u64,
 }
 
@@ -43,17 +47,17 @@ struct Batch {
     text: String,
 }
 
-/// What a reader is told next.
+/// The next chunk of the event stream for one client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Piece {
-    /// The events; empty: there is none.
+    /// The encoded events, or an empty string if there are none.
     pub(crate) text: String,
-    /// The index behind which it goes on.
+    /// The map index after which the next chunk starts.
     pub(crate) idx: u64,
 }
 
 impl Events {
-    /// Adds what has happened between two maps.
+    /// Adds the events for the change from `before` to `map`.
     pub(super) fn add(&mut self, before: Option<&Map>, map: &Map) {
         let Some(before) = before.filter(|before| before.idx > Default::default()) else {
             self.since = map.idx.0;
@@ -70,7 +74,7 @@ impl Events {
         }
     }
 
-    /// Adds a notice of this node.
+    /// Adds a notice from this node.
     pub(super) fn add_notice(&mut self, notice: &Notice) {
         let mut text = String::new();
         write(
@@ -85,14 +89,15 @@ impl Events {
         self.notice_count += 1;
     }
 
-    /// The notices after the first `seen`, as far as they are kept; `seen` becomes the number of all.
+    /// Returns the retained notices after the first `seen`, and sets `seen` to the total count.
     pub(super) fn notices_after(&self, seen: &mut u64) -> String {
         let new = self.notice_count.saturating_sub(std::mem::replace(seen, self.notice_count));
         let old = self.notices.len().saturating_sub(usize::try_from(new).unwrap_or(usize::MAX));
         self.notices.range(old..).map(String::as_str).collect()
     }
 
-    /// The batches that follow the map of index `after`, as many as are handed out at once. Who has missed some is told so.
+    /// Returns the next chunk of batches after map index `after`. It starts with a `missed` event
+    /// if some of them are no longer retained.
     pub(crate) fn after(&self, after: u64) -> Piece {
         let mut told = Piece { text: String::new(), idx: after };
         if after < self.since {
@@ -111,7 +116,7 @@ impl Events {
     }
 }
 
-/// The map as an event.
+/// Encodes the `map` event that ends a batch.
 pub(crate) fn map_event(map: &Map) -> String {
     let slots = SlotCounts::of(map);
     let mut text = format!("id: {}\n", map.idx.0);
@@ -160,10 +165,10 @@ fn change_of_node(before: Option<&NodeRecord>, record: &NodeRecord) -> Option<&'
     }
 }
 
-/// An event, and the nodes that slots went from and to in it.
+/// An event name with the source and target nodes of the slots that it covers.
 type Move = (&'static str, Option<NodeId>, Option<NodeId>);
 
-/// What slots did, and how many of them.
+/// Counts the slots that changed between two maps, grouped by event and nodes.
 fn moves(before: &Map, map: &Map) -> BTreeMap<Move, usize> {
     let mut moves = BTreeMap::new();
     for slot in map.changed_since(before) {
@@ -215,7 +220,7 @@ mod tests {
         Map::founded(founding, NodeName::new("a").expect("a name"), Announcement::of(1, 1, "a:1"))
     }
 
-    /// Applies a command, and notes what has happened.
+    /// Applies a command and records the resulting events.
     fn apply(events: &mut Events, map: &mut Map, command: Command) {
         let before = map.clone();
         map.apply(MapIdx(map.idx.0 + 1), 1, &[command]);

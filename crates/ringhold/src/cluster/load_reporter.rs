@@ -1,7 +1,7 @@
-//! What this node's slots cost, for the balancer: found out beside the cluster's thread, a little at a time.
+//! Builds the per-slot load report for the balancer on its own thread, in small steps.
 //!
-//! There are thousands of slots, and whoever waits for another node waits for the cluster's thread. A node that may use a part of a processor
-//! only would stand still as a whole.
+//! A report covers thousands of slots. Building it on the cluster thread would delay peer traffic,
+//! and building it in one burst would stall a whole node that is limited to a fraction of a CPU.
 
 use std::io;
 use std::sync::Arc;
@@ -20,13 +20,13 @@ use ringhold_types::time::Now;
 use crate::process::measure_capacity;
 use crate::shared::Shared;
 
-/// Between two pieces of a report, each of which takes some hundredths of a millisecond.
+/// Delay between two steps of a report. Each step takes tens of microseconds.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// Who makes the reports. The thread ends with this.
+/// A handle to the thread that builds the reports. Dropping it stops the thread.
 #[derive(Debug)]
 pub(super) struct LoadReporter {
-    /// `None` only while it ends.
+    /// `None` only during drop.
     wanted: Option<SyncSender<Now>>,
     made: Arc<Mutex<Option<Box<LoadReport>>>>,
     is_ending: Arc<AtomicBool>,
@@ -37,19 +37,21 @@ impl Drop for LoadReporter {
     fn drop(&mut self) {
         self.is_ending.store(true, Ordering::Relaxed);
         drop(self.wanted.take());
-        // Without pauses a report takes some milliseconds. A panic was told already, and nothing depends on the thread any more.
+        // Without pauses a report finishes in a few milliseconds. A panic has already been printed,
+        // and nothing depends on the thread any more.
         self.thread.take().into_iter().for_each(|thread| drop(thread.join()));
     }
 }
 
 impl LoadReporter {
-    /// Begins the first report, and rings `bell` when one is there.
+    /// Starts the thread and the first report. `bell` is woken whenever a report is ready.
     ///
     /// # Errors
     ///
-    /// The system refused a thread.
+    /// Fails if the thread cannot be spawned.
     pub(super) fn start(shared: Arc<Shared>, bell: Arc<Waker>, now: Now) -> io::Result<Self> {
-        // Nothing is kept in it: who is busy is not to begin with an old time later.
+        // The channel has no buffer, so a busy thread never starts a report later with a stale
+        // time.
         let (wanted, asked) = sync_channel::<Now>(0);
         let made = Arc::new(Mutex::new(None));
         let is_ending = Arc::new(AtomicBool::new(false));
@@ -65,19 +67,19 @@ impl LoadReporter {
                 };
                 let report = load_report(&access, (&shared.node, now), pause);
                 *place.lock() = Some(Box::new(report));
-                // Without the bell it is taken with the next tick.
+                // If the wake fails, the next tick picks up the report.
                 drop(bell.wake());
             }
         })?;
         Ok(Self { wanted: Some(wanted), made, is_ending, thread: Some(thread) })
     }
 
-    /// Begins a report, unless one is being made.
+    /// Starts a report unless one is in progress.
     pub(super) fn begin(&self, now: Now) {
         let _is_begun = self.wanted.as_ref().is_some_and(|wanted| wanted.try_send(now).is_ok());
     }
 
-    /// The report that was made since the last call.
+    /// Takes the report completed since the last call, if any.
     pub(super) fn take(&self) -> Option<Box<LoadReport>> {
         self.made.lock().take()
     }

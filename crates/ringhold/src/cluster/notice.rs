@@ -1,4 +1,5 @@
-//! What a node tells its operator: on the standard error of `ringhold serve`, and as events of the kind `notice`.
+//! Notices for the operator. They appear on the standard error of `ringhold serve` and as `notice`
+//! events.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -7,88 +8,97 @@ use std::time::Duration;
 
 use super::status::{MembershipEnd, OtherVersion};
 
-/// Something about a node's membership that its operator should know.
+/// A membership condition that the node's operator should know about.
 #[derive(Clone, Debug)]
 pub enum Notice {
-    /// Somebody at this address wanted to talk as a node and has another secret, or none. It is told at most once in ten
+    /// A peer tried to connect with a different secret or without one. Reported at most once in ten
     /// seconds.
     WrongSecret {
-        /// The address.
+        /// The peer's address.
         address: SocketAddr,
     },
-    /// A cluster that knows this node's name calls it back, and it does not follow: it has founded a cluster of its own since
-    /// it was started, and holds entries that would be lost. It is told at most once in ten seconds.
+    /// A cluster that knows this node's name is recalling it, and the node refuses. It has
+    /// bootstrapped its own cluster since it started and holds entries that would be lost. Reported
+    /// at most once in ten seconds.
     CalledInVain {
-        /// Where others of that cluster are reached.
+        /// The peer addresses of members of the recalling cluster.
         peers: Vec<String>,
     },
-    /// The node reaches others, and no other has reached it: it gets no data. It is told once in ten seconds.
+    /// This node can reach its peers, but none has connected to it, so it receives no data.
+    /// Reported once every ten seconds.
     Unreached {
-        /// Where it has told them to.
+        /// The peer address that this node announced.
         peer: String,
     },
-    /// A check of the replication protocol failed on this node's copy of a slot, which was given up: other copies serve the slot, and this one is
-    /// filled again. It is told at most once in ten seconds; `/metrics` counts all.
+    /// This node's replica of a slot failed a replication invariant check and was discarded. Other
+    /// replicas serve the slot while this one is synced again. Reported at most once in ten
+    /// seconds; `/metrics` counts every occurrence.
     CopyVoided {
-        /// The number of the slot.
+        /// The slot number.
         slot: u16,
-        /// The check, as docs/design/replication.md calls it.
+        /// The label of the failed check in docs/design/replication.md.
         check: &'static str,
     },
-    /// The node at this address and this one cannot talk. It is told at most once in ten seconds.
+    /// A peer uses an incompatible protocol version. Reported at most once in ten seconds.
     OtherVersion {
-        /// The address.
+        /// The peer's address.
         address: SocketAddr,
-        /// Why.
+        /// The version mismatch.
         versions: OtherVersion,
     },
-    /// Another member broke a rule of the protocol between nodes; what it said was dropped. It is told at most once in ten seconds.
+    /// Another member violated the peer protocol, and its message was dropped. Reported at most
+    /// once in ten seconds.
     Misbehaved {
-        /// The name of its node.
+        /// The name of that member's node.
         node: String,
     },
-    /// This node's shards cannot work with the memory that the cluster's settings give them, and keep what they had.
+    /// This node cannot apply the cluster's memory limit and keeps its previous limit.
     MemoryStays {
-        /// Why not.
+        /// The reason why the limit was rejected.
         why: String,
     },
-    /// No majority of the nodes that decide answers this one, for so long that an operator may have to act. It is told at most once
-    /// in ten seconds.
+    /// This node has been unable to reach a quorum of voters for so long that an operator may have
+    /// to act. Reported at most once in ten seconds.
     Undecided {
-        /// The names of the nodes that decide; none: this node does not know them.
+        /// The names of the voters, or empty if this node does not know them.
         voters: Vec<String>,
     },
-    /// These nodes are silent for longer than it takes to be declared dead, and that is left to an operator: too many fell silent together, or
-    /// `auto_reset` is off, or was when they were last heard. The metadata leader tells it, at most once in ten seconds.
+    /// Some nodes have been unresponsive long enough to be declared dead, but only an operator may
+    /// do so. Either too many became unresponsive at once, or `auto_reset` is off or was off when
+    /// they last responded. The metadata leader reports this at most once in ten seconds.
     Undeclared {
-        /// Their names.
+        /// The names of the unresponsive nodes.
         nodes: Vec<String>,
     },
-    /// Nodes that decide are dead, and no other has taken their place. Those that decide tell it, at most once in ten seconds.
+    /// Some voters are dead and have not been replaced. The remaining voters report this at most
+    /// once in ten seconds.
     MissingVoters {
-        /// How many.
+        /// Number of dead voters.
         count: usize,
     },
-    /// This node took slots over from one whose wall clock was more than a second ahead of its own. It is told at most once in ten seconds.
+    /// This node took over slots from a node whose wall clock was more than a second ahead.
+    /// Reported at most once in ten seconds.
     ClockBehind {
-        /// By how much the clocks of these slots are still ahead.
+        /// How far the clocks of those slots are still ahead.
         by: Duration,
     },
-    /// A worker has not come to the end of a turn for seconds; the node says nothing to others until it has, so they take its slots over. It is
-    /// told at most once in ten seconds.
+    /// A worker has been stuck in one batch for seconds. The node stops communicating with its
+    /// peers until the worker resumes, so they take over its slots. Reported at most once in ten
+    /// seconds.
     WorkerHangs {
-        /// Its number, from 0.
+        /// The worker's index, starting at 0.
         worker: usize,
     },
-    /// An operator has the cluster do without this node, which holds nothing any more: it is to be stopped. If it is not, the others
-    /// declare it dead after a while, and requests that it has passed on are in doubt.
+    /// An operator has removed this node, which holds no more data and should now be stopped.
+    /// Otherwise the cluster eventually declares it dead, and requests that it has forwarded are in
+    /// doubt.
     LetGo,
-    /// The node is a member no longer.
+    /// The node is no longer a member.
     Ended(Arc<MembershipEnd>),
 }
 
 impl Notice {
-    /// What it is called in events; it does not change between releases.
+    /// Returns the notice's name in events, which is stable across releases.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -110,7 +120,7 @@ impl Notice {
     }
 }
 
-/// What has happened, and what to do about it.
+/// Describes the condition and how to fix it.
 impl fmt::Display for Notice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,8 +1,8 @@
-//! The node's shards as its membership steps them: alone at first, with copies once there is another node.
+//! Connects the node's shards to the membership state machine.
 //!
-//! A node alone asks nobody: its shards keep no order for others, and workers route nothing. When the map has a second
-//! member that may hold data, every shard is turned into one with copies while no worker is in a turn
-//! ([`Shards::route_by`]); what was written is kept.
+//! A standalone node keeps no replication log, and its workers do no routing. When the map gains a
+//! second member that may hold data, every shard switches to replicated mode while no worker is in
+//! a batch ([`Shards::route_by`]). Existing data is kept.
 
 use std::sync::Arc;
 
@@ -22,16 +22,16 @@ use super::notice::Notice;
 use crate::shards::Shards;
 use crate::shared::Shared;
 
-/// How a node's shards order what is done to their slots.
+/// Whether a node's shards replicate their operations.
 #[derive(Debug)]
 enum Order {
-    /// For themselves; the last view that said so.
+    /// The node is standalone. Holds the last view in which it was.
     Alone(Option<Arc<View>>),
-    /// With other members.
+    /// The shards replicate to and from other members.
     Copied,
 }
 
-/// The shards of a member.
+/// A member's shards, as driven by the cluster thread.
 #[derive(Debug)]
 pub(crate) struct MemberShards {
     shared: Arc<Shared>,
@@ -39,12 +39,13 @@ pub(crate) struct MemberShards {
 }
 
 impl MemberShards {
-    /// The shards of the node that founds a cluster: it is alone.
+    /// Wraps the shards of a node that bootstraps a cluster and so starts standalone.
     pub(super) fn alone(shared: Arc<Shared>) -> Self {
         Self { shared, order: Order::Alone(None) }
     }
 
-    /// The shards of a node that comes into a cluster: they hold nothing, and serve nothing before the map says so.
+    /// Wraps the shards of a joining node. They are empty and serve no slot until the map assigns
+    /// one.
     pub(super) fn joining(shared: Arc<Shared>) -> Self {
         let view = nobodys_view();
         let replicas = |idx, count| Replicas::new(Arc::clone(&view), idx, count);
@@ -52,8 +53,8 @@ impl MemberShards {
         Self { shared, order: Order::Copied }
     }
 
-    /// Has this node serve nothing any more, if it is alone and holds no entry. Whether it was so: then nothing that it has
-    /// acknowledged is lost with it.
+    /// Stops serving all slots if this node is standalone and holds no entries. Returns whether it
+    /// did, in which case no acknowledged write is lost.
     pub(super) fn forsake(&mut self) -> bool {
         let shards = &self.shared.shards;
         let is_empty =
@@ -64,7 +65,7 @@ impl MemberShards {
         let view = nobodys_view();
         let mut is_forsaken = false;
         shards.route_if(Arc::clone(&view), || {
-            // Somebody may have written since.
+            // Check again, because a write may have arrived in the meantime.
             is_forsaken = is_empty();
             if is_forsaken {
                 copy_each(&self.shared, |idx, count| Replicas::new(Arc::clone(&view), idx, count));
@@ -77,12 +78,12 @@ impl MemberShards {
         is_forsaken
     }
 
-    /// Whether this node is alone.
+    /// Returns whether this node is standalone.
     pub(super) fn is_alone(&self) -> bool {
         matches!(self.order, Order::Alone(_))
     }
 
-    /// Gives entries the memory that the cluster's settings say, if they say something else than before.
+    /// Applies the cluster's memory limit if it has changed since the previous map.
     fn follow_memory(&self, now: Now, map: &Map) {
         let Some(own) = self.shared.memory else { return };
         let before = self.shared.board.view().map_or(0, |view| view.map.memory);
@@ -102,18 +103,18 @@ impl MemberShards {
     }
 }
 
-/// The view of who is no member: nobody serves any slot.
+/// Returns the view of a non-member, in which no slot has a primary.
 fn nobodys_view() -> Arc<View> {
     let (map, leases) = (Arc::new(Map::unknown()), Arc::new(Leases::default()));
     Arc::new(View { map, me: Member::default(), leases })
 }
 
-/// Turns every shard into one with copies, and has requests routed by `view`.
+/// Switches every shard to replicated mode and starts routing requests by `view`.
 fn copy_all(shared: &Shared, view: Arc<View>, replicas: impl Fn(usize, usize) -> Replicas) {
     shared.shards.route_by(view, || copy_each(shared, replicas));
 }
 
-/// Turns every shard into one with copies; to be called while no turn is under way.
+/// Switches every shard to replicated mode. No worker may be in a batch.
 fn copy_each(shared: &Shared, replicas: impl Fn(usize, usize) -> Replicas) {
     let shards: &Shards = &shared.shards;
     for idx in 0..shards.count() {
@@ -122,7 +123,7 @@ fn copy_each(shared: &Shared, replicas: impl Fn(usize, usize) -> Replicas) {
     }
 }
 
-/// The shards of a node that has copies, for any thread.
+/// Gives any thread access to the shards of a node in replicated mode.
 #[derive(Debug)]
 pub(crate) struct Stepper<'s>(pub(crate) &'s Shared);
 

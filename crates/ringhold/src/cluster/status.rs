@@ -1,4 +1,5 @@
-//! What the cluster's thread tells the rest of the node: the map it acts on, and when its membership has ended.
+//! The state that the cluster thread publishes to the rest of the node: the applied map, notices
+//! and the end of the membership.
 
 use std::fmt;
 use std::io;
@@ -22,26 +23,28 @@ use super::events::{Events, Piece};
 use super::notice::Notice;
 use crate::shared::Shared;
 
-/// Why a node is a member of its cluster no longer. It stops serving: what it holds is void.
+/// The reason why a node is no longer a member of its cluster. The node stops serving, and its data
+/// is invalid.
 #[derive(Debug)]
 pub enum MembershipEnd {
-    /// The others have taken it for dead, and others hold its slots now.
+    /// The cluster declared the node dead, and other nodes now hold its slots.
     Superseded,
-    /// An operator let it go, after others had taken over what it held.
+    /// An operator removed the node after other nodes had taken over its slots.
     Removed,
-    /// It had founded a cluster of its own, which nobody has used, and a cluster that knows its name has called it back.
+    /// The node had bootstrapped its own cluster, which was still unused when a cluster that knows
+    /// its name recalled it.
     CalledBack {
-        /// Where others of that cluster are reached.
+        /// The peer addresses of members of the recalling cluster.
         peers: Vec<String>,
     },
-    /// Another live process has its name.
+    /// Another live process is registered under the node's name.
     NameTaken {
-        /// The name.
+        /// The name that is in use.
         name: String,
     },
-    /// Its part of the metadata log could not be written.
+    /// The node could not write its metadata log.
     Disk(io::Error),
-    /// The system refused what connections to other nodes need.
+    /// A system call needed for peer connections failed.
     System(io::Error),
 }
 
@@ -78,10 +81,10 @@ impl fmt::Display for MembershipEnd {
 
 impl std::error::Error for MembershipEnd {}
 
-/// Another node speaks another version of the protocol between nodes than this one.
+/// The error for a peer that uses a different version of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OtherVersion {
-    /// The version of the other node.
+    /// The peer's protocol version.
     pub theirs: u8,
 }
 
@@ -98,41 +101,41 @@ impl fmt::Display for OtherVersion {
 
 impl std::error::Error for OtherVersion {}
 
-/// How long a membership lasts.
+/// The stage of a node's membership.
 #[derive(Debug, Default)]
 enum Life {
-    /// The node is no member yet.
+    /// The node is not a member yet.
     #[default]
     Joining,
     Member,
     Ended(Arc<MembershipEnd>),
-    /// The node stops.
+    /// The node is shutting down.
     Stopped,
 }
 
-/// What somebody may wait for.
+/// The state that other threads can wait on.
 #[derive(Debug, Default)]
 struct Told {
     life: Life,
-    /// One for each kind of notice that there was.
+    /// One entry for each kind of notice that has occurred.
     rare: Vec<Rare>,
 }
 
-/// Between two notices of one kind that are told.
+/// Minimum interval between two reported notices of the same kind.
 const RARE_EVERY: Duration = Duration::from_secs(10);
 
-/// What may happen often and is told at most once in [`RARE_EVERY`].
+/// The rate limit for one kind of notice, which is reported at most once per [`RARE_EVERY`].
 #[derive(Debug)]
 struct Rare {
     kind: Discriminant<Notice>,
-    /// What is to be told.
+    /// The notice that is waiting to be delivered.
     next: Option<Notice>,
-    /// When the last one was noted that was or is to be told.
+    /// When the last notice of this kind passed the rate limit.
     noted_at: Instant,
 }
 
 impl Told {
-    /// Notes something; whether it is to be told.
+    /// Queues a notice unless its kind is rate limited. Returns whether it was queued.
     fn note(&mut self, now: Instant, notice: &Notice) -> bool {
         let kind = discriminant(notice);
         let rare = || Rare { kind, next: Some(notice.clone()), noted_at: now };
@@ -145,23 +148,24 @@ impl Told {
     }
 }
 
-/// Who keeps the metadata, as far as this node knows.
+/// The metadata leader and voters, as known to this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Keepers {
-    /// Who leads it.
+    /// The metadata leader.
     pub(crate) leader: Option<Member>,
-    /// Whether a leader has answered lately: then a majority of the voters is there.
+    /// Whether a leader has replied recently, which implies a quorum of voters.
     pub(crate) is_led: bool,
-    /// Who votes, as numbers that nodes announce; `None`: this node has no part of the log.
+    /// The Raft ids of the voters, or `None` if this node does not hold the log.
     pub(crate) voters: Option<Vec<RaftId>>,
-    /// Whether this node does.
+    /// Whether this node is a voter.
     pub(crate) is_voter: bool,
-    /// The names of silent nodes whose death is left to an operator; only the leader knows them.
+    /// The names of unresponsive nodes that only an operator may declare dead. Only the leader
+    /// fills this in.
     pub(crate) undeclared: Vec<String>,
 }
 
 impl Keepers {
-    /// The nodes that vote and are alive; `None`: this node does not know who votes.
+    /// Returns the live voters, or `None` if this node does not know the voters.
     pub(crate) fn live_voters(&self, map: &Map) -> Option<Vec<NodeId>> {
         let node_of = |id: &RaftId| {
             let mut nodes = map.nodes().filter(|(_, record)| record.is_alive);
@@ -170,7 +174,7 @@ impl Keepers {
         Some(self.voters.as_ref()?.iter().filter_map(node_of).collect())
     }
 
-    /// The names of the nodes that vote, dead ones too, as far as this node knows.
+    /// Returns the names of the known voters, including dead ones.
     pub(super) fn voter_names(&self, map: &Map) -> Vec<String> {
         let is_voter = |record: &NodeRecord| {
             self.voters.iter().flatten().any(|id| id.0 == record.announced.raft_id)
@@ -179,24 +183,24 @@ impl Keepers {
         voters.map(|(_, record)| record.name.as_str().to_owned()).collect()
     }
 
-    /// How many voters are dead; `None`: this node does not know who votes.
+    /// Returns the number of dead voters, or `None` if this node does not know the voters.
     pub(crate) fn missing_voters(&self, map: &Map) -> Option<usize> {
         Some(self.voters.as_ref()?.len() - self.live_voters(map)?.len())
     }
 }
 
-/// Where the cluster's thread says what others want to know.
+/// The cluster state that the cluster thread publishes to other threads.
 #[derive(Debug)]
 pub(crate) struct MemberStatus {
     view: watch::Sender<Option<Arc<View>>>,
-    /// What has happened up to that view.
+    /// The events up to the current view.
     events: Mutex<Events>,
     keepers: Mutex<Keepers>,
-    /// How many nodes are reached only through a third.
+    /// Number of nodes that are reachable only through a relay.
     cut_links: AtomicUsize,
-    /// How many copies of slots failed a check and were given up.
+    /// Number of replicas that failed an invariant check and were discarded.
     voided_copies: AtomicU64,
-    /// How often another node broke a rule of the protocol.
+    /// Number of protocol violations by other nodes.
     violations: AtomicU64,
     told: Mutex<Told>,
     changed: Condvar,
@@ -218,39 +222,39 @@ impl Default for MemberStatus {
 }
 
 impl MemberStatus {
-    /// What the node acts on; `None`: it is no member yet.
+    /// Returns the applied view, or `None` if the node is not a member yet.
     pub(crate) fn view(&self) -> Option<Arc<View>> {
         self.view.borrow().clone()
     }
 
-    /// Who keeps the metadata.
+    /// Returns the metadata leader and voters.
     pub(crate) fn keepers(&self) -> Keepers {
         self.keepers.lock().clone()
     }
 
-    /// The metadata is kept by these now.
+    /// Updates the metadata leader and voters.
     pub(super) fn set_keepers(&self, keepers: Keepers) {
         *self.keepers.lock() = keepers;
     }
 
-    /// Waits until the node acts on a map that is as `is_it` wants it.
+    /// Waits until the applied map satisfies `is_it`.
     pub(crate) async fn await_map(&self, is_it: impl Fn(&Map) -> bool) {
         let mut views = self.view.subscribe();
-        // The sender lives as long as this board.
+        // The wait cannot fail, because `self` owns the sender.
         drop(views.wait_for(|view| view.as_ref().is_some_and(|view| is_it(&view.map))).await);
     }
 
-    /// Waits until the node acts on a map that is newer than that of index `after`.
+    /// Waits until the index of the applied map exceeds `after`.
     pub(crate) async fn await_newer(&self, after: u64) {
         self.await_map(|map| map.idx.0 > after).await;
     }
 
-    /// What has happened since the map of index `after`.
+    /// Returns the next chunk of events after map index `after`.
     pub(crate) fn events_after(&self, after: u64) -> Piece {
         self.events.lock().after(after)
     }
 
-    /// Every shard acts on `view`.
+    /// Publishes a view that every shard has applied.
     pub(super) fn publish(&self, view: &Arc<View>) {
         let before = self.view();
         self.events.lock().add(before.as_ref().map(|before| &*before.map), &view.map);
@@ -262,13 +266,13 @@ impl MemberStatus {
         }
     }
 
-    /// The membership is over.
+    /// Records that the membership has ended.
     pub(super) fn end(&self, why: MembershipEnd) {
         self.told.lock().life = Life::Ended(Arc::new(why));
         self.changed.notify_all();
     }
 
-    /// The node stops of its own will.
+    /// Records that the node is shutting down voluntarily.
     pub(super) fn stop(&self) {
         let mut told = self.told.lock();
         if !matches!(told.life, Life::Ended(_)) {
@@ -277,7 +281,7 @@ impl MemberStatus {
         self.changed.notify_all();
     }
 
-    /// Something has happened that the node's operator should know.
+    /// Reports a notice to the operator, subject to the rate limit.
     #[expect(clippy::needless_pass_by_value, reason = "notices are made for the call")]
     pub(super) fn note(&self, now: Instant, notice: Notice) {
         if self.told.lock().note(now, &notice) {
@@ -286,44 +290,45 @@ impl MemberStatus {
         }
     }
 
-    /// The events of the notices after the first `seen`, which becomes the number of all that there were.
+    /// Returns the notices after the first `seen` as events, and sets `seen` to the total count.
     pub(crate) fn notices_after(&self, seen: &mut u64) -> String {
         self.events.lock().notices_after(seen)
     }
 
-    /// The node of this name broke a rule of the protocol.
+    /// Records a protocol violation by the node named `node`.
     pub(super) fn note_violation(&self, now: Instant, node: String) {
         self.violations.fetch_add(1, Ordering::Relaxed);
         self.note(now, Notice::Misbehaved { node });
     }
 
-    /// How often that happened since this node started.
+    /// Returns the number of protocol violations since this node started.
     pub(crate) fn violations(&self) -> u64 {
         self.violations.load(Ordering::Relaxed)
     }
 
-    /// Says how many nodes are reached only through a third.
+    /// Sets the number of nodes that are reachable only through a relay.
     pub(super) fn set_cut_links(&self, count: usize) {
         self.cut_links.store(count, Ordering::Relaxed);
     }
 
-    /// How many nodes are reached only through a third.
+    /// Returns the number of nodes that are reachable only through a relay.
     pub(crate) fn cut_links(&self) -> usize {
         self.cut_links.load(Ordering::Relaxed)
     }
 
-    /// A check failed on this node's copy of `slot`, which was given up.
+    /// Records that this node's replica of `slot` failed `check` and was discarded.
     pub(super) fn note_voided(&self, now: Instant, slot: Slot, check: &'static str) {
         self.voided_copies.fetch_add(1, Ordering::Relaxed);
         self.note(now, Notice::CopyVoided { slot: slot.number(), check });
     }
 
-    /// How many copies of slots failed a check and were given up since the node started.
+    /// Returns the number of replicas discarded after a failed check since the node started.
     pub(crate) fn voided_copies(&self) -> u64 {
         self.voided_copies.load(Ordering::Relaxed)
     }
 
-    /// Waits until the node is a member, at most for `within`; false: it is none by then.
+    /// Waits up to `within` for the node to become a member. Returns whether it did, or the reason
+    /// if the membership has already ended.
     pub(super) fn await_member(&self, within: Duration) -> Result<bool, Arc<MembershipEnd>> {
         let mut told = self.told.lock();
         let is_joining = |told: &mut Told| matches!(told.life, Life::Joining);
@@ -335,14 +340,14 @@ impl MemberStatus {
         }
     }
 
-    /// Waits until the membership is over, at most for `within`; whether it is.
+    /// Waits up to `within` for the membership to end. Returns whether it did.
     pub(super) fn await_end(&self, within: Duration) -> bool {
         let mut told = self.told.lock();
         let is_member = |told: &mut Told| matches!(told.life, Life::Joining | Life::Member);
         !self.changed.wait_while_for(&mut told, is_member, within).timed_out()
     }
 
-    /// Waits for something to tell; `None`: the node stops.
+    /// Blocks until there is a notice. Returns `None` when the node shuts down.
     fn await_notice(&self) -> Option<Notice> {
         let mut told = self.told.lock();
         loop {
@@ -358,7 +363,7 @@ impl MemberStatus {
     }
 }
 
-/// A node's membership, for whoever watches it.
+/// A handle for receiving notices about a node's membership.
 #[derive(Clone, Debug)]
 pub struct Membership(Arc<Shared>);
 
@@ -367,7 +372,8 @@ impl Membership {
         Self(Arc::clone(shared))
     }
 
-    /// Waits for the next thing to know; `None`: the node was told to stop. After [`Notice::Ended`] nothing else comes.
+    /// Blocks until the next notice. Returns `None` once the node has been asked to stop. No other
+    /// notice follows [`Notice::Ended`].
     #[must_use]
     pub fn next(&self) -> Option<Notice> {
         self.0.board.await_notice()

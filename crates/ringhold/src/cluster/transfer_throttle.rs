@@ -1,7 +1,10 @@
-//! How much of the data of slots may be sent to members that are being filled: what the cluster's setting allows, a little at a
-//! time, and less while this machine has too much to do. That is seen by how late this thread wakes up; what is sent is halved
-//! then, and grows again little by little (D. Chiu and R. Jain, "Analysis of the increase and decrease algorithms for congestion
-//! avoidance", 1989). Where clients are served and nobody waits for the copies, it grows more slowly: docs/decisions/0071.
+//! Rate limit for outgoing state transfers (docs/design/migration.md).
+//!
+//! Data is sent in small parts at up to the cluster's `transfer_rate`, and more slowly while this
+//! machine is overloaded. A late wakeup of this thread signals overload. The rate is then halved
+//! and recovers additively (D. Chiu and R. Jain, "Analysis of the increase and decrease algorithms
+//! for congestion avoidance", 1989). It recovers more slowly if the node is serving clients and the
+//! new replicas are not urgent.
 
 use std::time::Duration;
 
@@ -10,37 +13,42 @@ use ringhold_cluster::map::health::SlotCounts;
 use ringhold_types::id::Member;
 use ringhold_types::time::Instant;
 
-/// Bytes that are sent at a time at usual rates, in a fraction of a millisecond: what clients write waits for no more.
+/// Size of a part in bytes at typical rates. Sending it takes a fraction of a millisecond, which
+/// bounds the delay to client writes.
 const PART_LEN: u64 = 32 << 10;
-/// Where the rate is low, a part is what it allows in this time.
+/// At low rates, a part is limited to the bytes allowed in this time.
 const PART_TIME: Duration = Duration::from_millis(1);
-/// Where it is high, parts are longer instead of more often than this: each costs both nodes calls of the system.
+/// At high rates, parts grow rather than being sent more often than this, because each costs system
+/// calls on both nodes.
 const PART_TIME_MIN: Duration = Duration::from_micros(250);
-/// What was not used for longer than this is lost: who comes late has too much to do already.
+/// Unused budget accumulates for at most this long. A thread that runs late is already overloaded
+/// and should not burst.
 const KEPT: Duration = Duration::from_millis(10);
 
-/// Bytes a second, if no setting says less: between two parts the thread is to sleep.
+/// Upper limit on the rate in bytes per second, which ensures that the thread sleeps between parts.
 const RATE_MAX: u64 = 1 << 30;
-/// Who wakes up so much later than it wanted had to wait for a processor. A kernel that counts in milliseconds is no later
-/// than one.
+/// A wakeup that is later than this means that the thread waited for a CPU. A kernel with
+/// millisecond timers is at most 1 ms late.
 const LATE: Duration = Duration::from_micros(1300);
-/// All of what is allowed.
+/// The `share` that stands for the full configured rate.
 const WHOLE: u64 = 512;
-/// The least share of it.
+/// The lowest `share`.
 const SHARE_MIN: u64 = WHOLE / 16;
 
-/// Who gives way. Its number is the share that is won back with each waking in time.
+/// How quickly the rate recovers. The value is the share regained on each timely wakeup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pace {
-    /// Transfers do: with one waking in a hundred late they settle at three tenths of what is allowed.
+    /// Transfers yield to clients. With one late wakeup in a hundred, they settle at 30% of the
+    /// configured rate.
     Yielding = 1,
-    /// They keep nine tenths then.
+    /// Transfers are urgent. With one late wakeup in a hundred, they keep 90% of the configured
+    /// rate.
     Pressing = 8,
 }
 
 impl Pace {
-    /// That of a node with clients: somebody waits for the copies if slots lack some, or have all of theirs on nodes that are
-    /// on their way out and may not stay for ever.
+    /// Returns the pace for a node that is serving clients. Transfers are urgent if a slot is
+    /// degraded or has all of its replicas on draining nodes, which may not stay for long.
     pub(super) fn beside_clients(map: &Map) -> Self {
         let gives_up =
             |member: &Member| map.node(member.node).is_some_and(|it| it.state.gives_up());
@@ -53,18 +61,18 @@ impl Pace {
     }
 }
 
-/// What may be sent now.
+/// A token bucket for transfer bytes with an adaptive rate.
 #[derive(Debug)]
 pub(super) struct TransferThrottle {
-    /// In bytes.
+    /// The available budget in bytes.
     len: u64,
-    /// Bytes that were sent before they were allowed.
+    /// Bytes sent in excess of the budget, which future refills pay off first.
     owed: u64,
-    /// When it last grew.
+    /// When the budget was last refilled.
     at: Instant,
-    /// Bytes a second.
+    /// The effective rate in bytes per second.
     rate: u64,
-    /// Of [`WHOLE`].
+    /// The fraction of the configured rate in use, out of [`WHOLE`].
     share: u64,
 }
 
@@ -75,13 +83,14 @@ impl Default for TransferThrottle {
 }
 
 impl TransferThrottle {
-    /// Notes how late the thread woke up.
+    /// Adjusts the share after the thread woke up `late`.
     pub(super) fn note_late(&mut self, late: Duration, pace: Pace) {
         let share = if late > LATE { self.share / 2 } else { self.share + pace as u64 };
         self.share = share.clamp(SHARE_MIN, WHOLE);
     }
 
-    /// Adds what has come since the last call where `rate` bytes a second are allowed.
+    /// Refills the budget for the time since the last refill, given a configured `rate` in bytes
+    /// per second.
     pub(super) fn grow(&mut self, now: Instant, rate: u64) {
         self.rate = (rate.min(RATE_MAX) * self.share / WHOLE).max(1);
         let come = self.len_of(now.since(self.at));
@@ -98,24 +107,24 @@ impl TransferThrottle {
         u64::try_from(len).unwrap_or(u64::MAX)
     }
 
-    /// What is sent at a time: less than usual where the rate is low, more where it is high.
+    /// Returns the part size in bytes, which is smaller at low rates and larger at high rates.
     fn part(&self) -> u64 {
         PART_LEN.clamp(self.len_of(PART_TIME_MIN), self.len_of(PART_TIME)).max(1)
     }
 
-    /// Takes as much as is sent at a time, if there is so much.
+    /// Takes the budget for one part and returns its size, or `None` if the budget is too small.
     pub(super) fn take(&mut self) -> Option<usize> {
         let part = self.part();
         self.len = self.len.checked_sub(part)?;
         usize::try_from(part).ok()
     }
 
-    /// Notes that more was sent than was taken.
+    /// Records that `len` bytes were sent beyond the budget taken.
     pub(super) fn owe(&mut self, len: usize) {
         self.owed = self.owed.saturating_add(len as u64);
     }
 
-    /// How long it takes until there is so much again.
+    /// Returns the time until the budget covers another part.
     pub(super) fn wait(&self) -> Duration {
         let missing = self.part().saturating_sub(self.len).saturating_add(self.owed);
         Duration::from_micros(missing.saturating_mul(1_000_000).div_ceil(self.rate))
@@ -168,12 +177,12 @@ mod tests {
                 allowance.grow(now, rate);
                 if let Some(len) = allowance.take() {
                     assert!(len <= if rate <= 100 << 20 { 32 << 10 } else { 270_000 });
-                    // Entries are whole.
+                    // Entries are never split, so a part can exceed its budget.
                     let beyond = parts % 3 * 10_000;
                     allowance.owe(beyond);
                     (sent, parts) = (sent + (len + beyond) as u128, parts + 1);
                 }
-                // A poll ends when its time is over, or a little later.
+                // A poll returns at or slightly after its timeout.
                 now = now.after(allowance.wait()).after(Duration::from_micros(3));
             }
             let passed = now.since(Instant(0)).as_micros();
@@ -206,7 +215,7 @@ mod tests {
 
     #[test]
     fn what_nobody_waits_for_is_slow_to_take_its_share_back() {
-        // The mean share in percent, where one waking in `period` is late.
+        // The mean share in percent when one wakeup in `period` is late.
         let percent = |pace, period: u64| {
             let mut allowance = TransferThrottle::default();
             let shares = (1..=100_000).map(|turn| {

@@ -1,7 +1,8 @@
-//! One connection to another node: frames in, frames out.
+//! A framed connection to another node.
 //!
-//! A frame is its length (four bytes, little-endian) and as many bytes. What comes is kept until a frame is whole: memory
-//! grows with what has really come, never with what a length announces. What leaves is the [`PeerWriter`]'s.
+//! A frame is a four-byte little-endian length followed by that many bytes. Input is buffered until
+//! a frame is complete, and the buffer grows only with the bytes received, never with the announced
+//! length. [`PeerWriter`] handles the output.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -15,103 +16,107 @@ use socket2::{SockRef, TcpKeepalive};
 
 use super::writer::{HEAD_LEN, PeerWriter};
 
-/// The longest frame, in bytes: an operation or a request with a value of the greatest length has room twice. Whoever
-/// announces a longer one is cut off.
+/// Maximum frame length in bytes: twice the largest value, which leaves ample space for an
+/// operation or a request. A peer that announces a longer frame is disconnected.
 pub(crate) const FRAME_LEN_MAX: usize = 2 * VALUE_LEN_CEILING;
-/// The most bytes taken with one read; no whole pages, which would be a block of the engine's memory
-/// ([`crate::memory`]) and bring a huge page of its own.
+/// Maximum bytes per read. This is deliberately not a multiple of the page size: [`crate::memory`]
+/// would treat such a buffer as an engine block and back it with its own huge page.
 pub(crate) const READ_LEN: usize = 60_000;
-/// A piece of input that is kept for use again has at most so many bytes.
+/// An empty input buffer is kept for reuse only if its capacity is at most this many bytes.
 const INPUT_KEPT_MAX: usize = 256 << 10;
-/// What was sent and is not acknowledged for so long ends the connection: its host is gone or cannot be reached.
+/// The connection is closed if sent data stays unacknowledged for this long, which means that the
+/// host is down or unreachable.
 const USER_TIMEOUT: Duration = Duration::from_secs(2);
-/// What the kernel keeps of a connection at either end, in bytes. Left to itself it is megabytes, which a busy node takes long
-/// to read, and what clients write waits behind them. It is enough for 250 MB a second where an answer takes a millisecond.
+/// Size of the kernel's send and receive buffers in bytes. Autotuning would grow them to megabytes,
+/// which a busy node reads slowly, so client writes would queue behind them. This size sustains 250
+/// MB/s at a round-trip time of 1 ms.
 pub(crate) const KERNEL_LEN: usize = 256 * 1024;
-/// A connection on which nothing comes for so long is tried, so that those of hosts that vanished do not stay.
+/// Idle time before TCP keepalive probes start, which clean up connections to vanished hosts.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
 const _: () = assert!(FRAME_LEN_MAX <= u32::MAX as usize, "a length has four bytes");
 
-/// How far a connection is.
+/// The stage of a connection's setup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// It was dialled, and nobody has answered yet.
+    /// An outgoing connection attempt is in progress.
     Dialling,
-    /// The two sides prove that they know the cluster's secret.
+    /// Both sides are proving that they have the cluster's secret.
     Proving,
-    /// It was accepted, and no frame has come yet.
+    /// An accepted connection is authenticated and waits for its first frame.
     Greeting,
-    /// Both sides talk.
+    /// The connection is established.
     Open,
 }
 
-/// What came of a dial.
+/// The result of a connection attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dial {
-    /// Not known yet.
+    /// The attempt is still in progress.
     Waiting,
-    /// It is open.
+    /// The connection is established.
     Open,
-    /// Nothing listens there.
+    /// Nothing listens at the address.
     Refused,
-    /// The host cannot be reached, or does not answer.
+    /// The host is unreachable or does not respond.
     Failed,
 }
 
-/// What a read brought.
+/// The result of one read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Came {
-    /// All that there was.
+    /// The socket has no more data for now.
     All,
-    /// Something, and there may be more.
+    /// The socket may have more data.
     Some,
-    /// All that will ever come.
+    /// The peer has closed the connection.
     End,
 }
 
-/// A connection.
+/// A connection to another node.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) stream: TcpStream,
     pub(crate) stage: Stage,
-    /// Whether the other side has ended it. The kernel may tell that once, together with the last bytes.
+    /// Whether the peer has closed its side. The kernel may report this only once, together with
+    /// the last bytes.
     pub(crate) is_ending: bool,
-    /// This side of the proof.
+    /// This side of the authentication handshake.
     handshake: Handshake,
-    /// What came and is no whole frame yet.
+    /// Received bytes that do not form a complete frame yet.
     input: Vec<u8>,
-    /// What leaves, which workers may send too.
+    /// The sending half, which is shared with the workers.
     pub(crate) outlet: Arc<Mutex<PeerWriter>>,
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        // Others have it too, and must not keep the socket open.
+        // Workers also hold the writer and must not keep the socket open.
         self.outlet.lock().close();
     }
 }
 
 impl Connection {
-    /// Of a socket that was dialled or accepted.
+    /// Wraps a dialed or accepted socket.
     ///
     /// # Errors
     ///
-    /// No descriptor is left.
+    /// Fails if no file descriptor is available to duplicate the socket.
     pub(crate) fn new(stream: TcpStream, stage: Stage, handshake: Handshake) -> io::Result<Self> {
         let outlet = PeerWriter::new(SockRef::from(&stream).try_clone()?);
         let outlet = Arc::new(Mutex::new(outlet));
         Ok(Self { stream, stage, is_ending: false, handshake, input: Vec::new(), outlet })
     }
 
-    /// What came of the dial, once the kernel has told that something did.
+    /// Returns the result of the connection attempt. Call this after an event for the socket.
     pub(crate) fn dialled(&self) -> Dial {
         match self.stream.take_error() {
             Ok(None) => {}
             Ok(Some(error)) | Err(error) => return outcome_of(&error),
         }
         match (self.stream.peer_addr(), self.stream.local_addr()) {
-            // A free port that is dialled from itself answers itself, and nobody could listen there any more.
+            // A TCP self-connection to a free port would keep any process from listening on that
+            // port.
             (Ok(peer), Ok(local)) if peer == local => Dial::Refused,
             (Ok(_), Ok(_)) => Dial::Open,
             (Err(error), _) | (_, Err(error)) if error.kind() == io::ErrorKind::NotConnected => {
@@ -121,10 +126,11 @@ impl Connection {
         }
     }
 
-    /// Sets what every connection between nodes has: small frames leave at once, and vanished hosts are noticed.
+    /// Sets the socket options for peer connections: no Nagle delay, fixed buffer sizes and
+    /// detection of dead hosts.
     pub(crate) fn tune(&self) {
         let socket = SockRef::from(&self.stream);
-        // Without any of these the protocol works, later.
+        // Errors are ignored: without these options the protocol is slower but still correct.
         drop(socket.set_tcp_nodelay(true));
         drop(socket.set_send_buffer_size(KERNEL_LEN));
         drop(socket.set_recv_buffer_size(KERNEL_LEN));
@@ -133,16 +139,16 @@ impl Connection {
         drop(socket.set_tcp_user_timeout(Some(USER_TIMEOUT)));
     }
 
-    /// What leaves here.
+    /// Locks the sending half.
     pub(crate) fn outlet(&self) -> MutexGuard<'_, PeerWriter> {
         self.outlet.lock()
     }
 
-    /// Goes on with the proof, as far as what came allows; whether it is given.
+    /// Advances the handshake with the buffered input. Returns whether it is complete.
     ///
     /// # Errors
     ///
-    /// [`Unproven`]: the other side is none of the cluster. What it is to be told of that waits to be sent.
+    /// [`Unproven`] if the peer failed to authenticate. The rejection is queued for sending.
     pub(crate) fn prove(&mut self) -> Result<bool, Unproven> {
         loop {
             match self.handshake.step(&mut self.input) {
@@ -160,11 +166,11 @@ impl Connection {
         }
     }
 
-    /// Reads once, at most as much as `scratch` holds.
+    /// Reads once, at most `scratch.len()` bytes, and appends the data to the input buffer.
     ///
     /// # Errors
     ///
-    /// The connection is broken.
+    /// Fails if the connection is broken.
     pub(crate) fn read(&mut self, scratch: &mut [u8]) -> io::Result<Came> {
         match self.stream.read(scratch) {
             Ok(0) => Ok(Came::End),
@@ -174,7 +180,7 @@ impl Connection {
                 Ok(if is_all { Came::All } else { Came::Some })
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
-                // If an end was told, it was that of one that had this one's token before.
+                // Any close event was for an earlier connection with the same token.
                 self.is_ending = false;
                 Ok(Came::All)
             }
@@ -183,12 +189,12 @@ impl Connection {
         }
     }
 
-    /// Takes what came and is no whole frame.
+    /// Takes the buffered input that has not been consumed as frames.
     pub(crate) fn take_input(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.input)
     }
 
-    /// Hands each whole frame that came to `take`; false: what came is no frame.
+    /// Passes each complete frame to `take`. Returns false if the input is not a valid frame.
     pub(crate) fn frames(&mut self, mut take: impl FnMut(&[u8])) -> bool {
         let (input, mut used) = (self.take_input(), 0);
         let is_sound = loop {
@@ -206,7 +212,7 @@ impl Connection {
         is_sound
     }
 
-    /// Keeps what follows the first `used` bytes of what came.
+    /// Stores `input` without its first `used` bytes as the input buffer.
     fn keep(&mut self, mut input: Vec<u8>, used: usize) {
         if used == input.len() {
             input.clear();
@@ -220,20 +226,21 @@ impl Connection {
     }
 }
 
-/// What an error of a dial says.
+/// Classifies the error of a connection attempt.
 pub(crate) fn outcome_of(error: &io::Error) -> Dial {
     if error.kind() == io::ErrorKind::ConnectionRefused { Dial::Refused } else { Dial::Failed }
 }
 
-/// A frame that is longer than any may be.
+/// The error for a frame that exceeds the maximum length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TooLong;
 
-/// The frame that `input` begins with, and how many bytes it takes of it; `None`: it is not whole.
+/// Returns the first frame of `input` and its length including the header, or `None` if it is
+/// incomplete.
 ///
 /// # Errors
 ///
-/// [`TooLong`]: its length says so.
+/// [`TooLong`] if the announced length exceeds the maximum.
 pub(crate) fn next_frame(input: &[u8]) -> Result<Option<(&[u8], usize)>, TooLong> {
     let Some((head, rest)) = input.split_first_chunk::<HEAD_LEN>() else { return Ok(None) };
     let len = usize::try_from(u32::from_le_bytes(*head)).map_err(|_| TooLong)?;

@@ -1,5 +1,5 @@
-//! The sockets between this node and others: the listener, and a [`Connection`] for each number that the node's
-//! [`MemberMachine`](ringhold_node::membership::Participant) knows.
+//! The node's peer sockets: the listener, and one [`Connection`] for each connection id that the
+//! [`MemberMachine`](ringhold_node::membership::MemberMachine) uses.
 
 #[cfg(test)]
 mod tests;
@@ -25,31 +25,31 @@ use super::request_reader::{LentRequests, RequestInlet};
 use super::writer::PeerWriter;
 use crate::random::random_bytes;
 
-/// The token of the bell; that of the listener follows, then the numbers of connections.
+/// The waker's token. The listener's token comes next, followed by connection ids.
 pub(crate) const BELL: Token = Token(0);
 const LISTENER: Token = Token(1);
 const ACCEPTED_FROM: u64 = 2;
-/// Connections that are dialled have numbers from here on.
+/// The first id for outgoing connections.
 pub(crate) const DIALLED_FROM: u64 = 1 << 48;
-/// The most connections that others have dialled: a few for each node that a cluster may have. One more is closed.
+/// Maximum number of incoming connections, a few for each possible node. Further ones are closed.
 const ACCEPTED_MAX: usize = 8 * NODES_MAX;
-/// A dial without an answer fails after so long; it is tried again.
+/// Timeout for an outgoing connection attempt, after which it is retried.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Who has dialled this node says who it is within so long, or is cut off.
+/// An incoming connection is closed unless the peer identifies itself within this time.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(5);
-/// The most reads of one connection before others have their turn.
+/// Maximum number of reads from one connection before the others are served.
 const READS_PER_TURN: usize = 1;
 
-/// What happened to a connection.
+/// A change in the state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// Its dial was answered, by a node of the cluster.
+    /// An outgoing connection was established and authenticated.
     Opened,
-    /// Its dial was refused.
+    /// An outgoing connection was refused.
     Refused,
-    /// Another node of the cluster has dialled.
+    /// An incoming connection was authenticated.
     Accepted,
-    /// It has ended, or was never opened.
+    /// The connection was closed or could not be established.
     Closed,
 }
 
@@ -60,29 +60,29 @@ pub(crate) struct Connections {
     registry: Registry,
     secret: Secret,
     all: BTreeMap<u64, Connection>,
-    /// Those about slots that workers read.
+    /// Replication connections that workers read.
     lent: BTreeMap<u64, Lent>,
-    /// Those of requests that workers read.
+    /// Request connections that workers read.
     lent_requests: BTreeMap<u64, LentRequests>,
     accepted_next: u64,
     accepted: usize,
-    /// Who has to be open, or to have said something, until when.
+    /// The deadline by which each new connection must be established.
     deadlines: BTreeSet<(Instant, u64)>,
-    /// Those that may have something to read.
+    /// Connections that may have data to read.
     readable: BTreeSet<u64>,
-    /// Those that have something to send.
+    /// Connections with data to send.
     unflushed: BTreeSet<u64>,
-    /// Whether somebody may wait at the listener.
+    /// Whether the listener may have pending connections.
     is_accept_due: bool,
     is_any_closed: bool,
     scratch: Box<[u8]>,
     changes: Vec<(u64, Change)>,
-    /// Who has another secret, since the last call of [`Connections::strangers`].
+    /// Peers rejected for a wrong secret since the last call to [`Connections::strangers`].
     strangers: Vec<SocketAddr>,
 }
 
 impl Connections {
-    /// Of a node that listens at `listener`, in a cluster with this secret.
+    /// Starts accepting connections on `listener` for a cluster with `secret`.
     pub(crate) fn new(
         listener: std::net::TcpListener,
         registry: Registry,
@@ -110,32 +110,32 @@ impl Connections {
         })
     }
 
-    /// Whether there is no connection.
+    /// Returns whether no connection is open.
     pub(crate) fn is_empty(&self) -> bool {
         self.all.is_empty() && self.lent.is_empty() && self.lent_requests.is_empty()
     }
 
-    /// Whether some have more to read than was read in their turn.
+    /// Returns whether any connection may still have unread data.
     pub(crate) fn has_more(&self) -> bool {
         !self.readable.is_empty()
     }
 
-    /// The bytes that wait for other nodes to take them.
+    /// Returns the total bytes queued for sending.
     pub(crate) fn unsent_len(&self) -> usize {
         self.all.values().map(|found| found.outlet().unsent_len()).sum()
     }
 
-    /// What happened since the last call, in its order.
+    /// Takes the changes since the last call, in order.
     pub(crate) fn changes(&mut self) -> Vec<(u64, Change)> {
         std::mem::take(&mut self.changes)
     }
 
-    /// Those who have another secret, or none, and were sent away since the last call.
+    /// Takes the addresses of the peers rejected since the last call for a wrong or missing secret.
     pub(crate) fn strangers(&mut self) -> Vec<SocketAddr> {
         std::mem::take(&mut self.strangers)
     }
 
-    /// Dials; what comes of it is a [`Change`].
+    /// Starts an outgoing connection. The result is reported as a [`Change`].
     pub(crate) fn dial(&mut self, now: Instant, connection: u64, address: SocketAddr) {
         match self.try_dial(connection, address) {
             Ok(()) => drop(self.deadlines.insert((now.after(DIAL_TIMEOUT), connection))),
@@ -155,35 +155,35 @@ impl Connections {
         Ok(())
     }
 
-    /// The dial of a connection could not even be begun.
+    /// Reports a connection as closed because its attempt could not be started.
     pub(crate) fn fail(&mut self, connection: u64) {
         self.changes.push((connection, Change::Closed));
     }
 
-    /// Who is at the other end.
+    /// Returns the remote address of a connection.
     pub(crate) fn address_of(&self, connection: u64) -> Option<SocketAddr> {
         self.all.get(&connection)?.stream.peer_addr().ok()
     }
 
-    /// Takes a frame to be sent with the next [`Connections::flush`]; it comes back when too much waits already. One for a
-    /// connection that is gone is dropped: its end is told anyway.
+    /// Queues a frame for the next [`Connections::flush`], or returns it if the queue is full. A
+    /// frame for a closed connection is dropped, because the close is reported anyway.
     pub(crate) fn send(&mut self, connection: u64, frame: Vec<u8>) -> Result<(), Vec<u8>> {
         let Some(found) = self.all.get_mut(&connection) else { return Ok(()) };
         self.unflushed.insert(connection);
         found.outlet().send(frame)
     }
 
-    /// The way out of a connection that is open.
+    /// Returns the writer of an open connection.
     pub(crate) fn outlet(&self, connection: u64) -> Option<Arc<Mutex<PeerWriter>>> {
         self.all.get(&connection).map(|found| Arc::clone(&found.outlet))
     }
 
-    /// Whether any was closed since the last call.
+    /// Returns whether any connection was closed since the last call.
     pub(crate) fn were_closed(&mut self) -> bool {
         std::mem::take(&mut self.is_any_closed)
     }
 
-    /// Closes a connection; what was sent before is on its way.
+    /// Closes a connection after a last attempt to flush it.
     pub(crate) fn close(&mut self, connection: u64) {
         if self.lent.remove(&connection).is_some()
             || self.lent_requests.remove(&connection).is_some()
@@ -192,7 +192,7 @@ impl Connections {
         }
         let Some(mut found) = self.all.remove(&connection) else { return };
         self.is_any_closed = true;
-        // Who is to be cut off has no right to the rest.
+        // Data that the kernel does not accept now is discarded.
         drop(found.outlet().flush());
         drop(self.registry.deregister(&mut found.stream));
         self.accepted -= usize::from(connection < DIALLED_FROM);
@@ -205,7 +205,7 @@ impl Connections {
         self.changes.push((connection, change));
     }
 
-    /// Notes what the kernel tells.
+    /// Records a readiness event.
     pub(crate) fn on_event(&mut self, event: &Event) {
         if event.token() == LISTENER {
             self.is_accept_due = true;
@@ -233,7 +233,7 @@ impl Connections {
         }
     }
 
-    /// Lets in who waits at the listener.
+    /// Accepts all pending connections.
     pub(crate) fn accept(&mut self, now: Instant) {
         while self.is_accept_due {
             match self.listener.accept() {
@@ -241,7 +241,7 @@ impl Connections {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.is_accept_due = false;
                 }
-                // The caller went away, or descriptors are used up: the next tick looks again.
+                // The peer went away or file descriptors are exhausted. The next tick retries.
                 Err(_) => return,
             }
         }
@@ -267,7 +267,7 @@ impl Connections {
         self.readable.insert(connection);
     }
 
-    /// Goes on with the proof of a connection.
+    /// Advances the authentication handshake of a connection.
     fn prove(&mut self, connection: u64) {
         let Some(found) = self.all.get_mut(&connection) else { return };
         self.unflushed.insert(connection);
@@ -278,7 +278,8 @@ impl Connections {
                 found.stage = if is_dialled { Stage::Open } else { Stage::Greeting };
                 let change = if is_dialled { Change::Opened } else { Change::Accepted };
                 self.changes.push((connection, change));
-                // Frames may have come with the proof: they are taken once this change was told.
+                // Frames may have arrived with the handshake. They are read after this change has
+                // been reported.
                 self.readable.insert(connection);
             }
             Err(unproven) => {
@@ -290,7 +291,7 @@ impl Connections {
         }
     }
 
-    /// Reads from everybody who may have sent something, and hands each whole frame to `take`.
+    /// Reads from every readable connection and passes each complete frame to `take`.
     pub(crate) fn read(&mut self, mut take: impl FnMut(u64, &[u8])) {
         for connection in std::mem::take(&mut self.readable) {
             let Some(found) = self.all.get_mut(&connection) else { continue };
@@ -315,19 +316,19 @@ impl Connections {
         }
     }
 
-    /// Hands the kernel what it takes of what is to be sent.
+    /// Writes as much queued data as the kernel accepts.
     pub(crate) fn flush(&mut self) {
         for connection in std::mem::take(&mut self.unflushed) {
             let found = self.all.get_mut(&connection);
-            // What the kernel does not take now goes on when it says that it takes more.
+            // The remainder is sent on the next writable event.
             if found.is_some_and(|found| found.outlet().flush().is_err()) {
                 self.lose(connection, Change::Closed);
             }
         }
     }
 
-    /// Gives a connection on which a member tells this one of slots to who reads it from now on; `None`: it is gone. It counts as open until
-    /// that ends.
+    /// Detaches an incoming replication connection so that a worker can read it. Returns `None` if
+    /// it is closed. It counts as open until the returned reader ends.
     pub(crate) fn lend(
         &mut self,
         connection: u64,
@@ -338,7 +339,9 @@ impl Connections {
         Some(inlet)
     }
 
-    /// The same of one on which `from` sends requests and answers. When that is dropped `bell` is rung, for [`Connections::resume_left`].
+    /// Detaches a connection on which `from` sends requests and replies, so that a worker can read
+    /// it. Dropping the reader wakes `bell`, and the caller must then call
+    /// [`Connections::resume_left`].
     pub(crate) fn lend_requests(
         &mut self,
         connection: u64,
@@ -350,12 +353,12 @@ impl Connections {
         Some(inlet)
     }
 
-    /// A connection that this thread is told nothing of any more.
+    /// Removes a connection from this thread's event queue and returns it.
     fn part_with(&mut self, connection: u64) -> Option<Connection> {
         let mut found = self.all.remove(&connection)?;
         self.readable.remove(&connection);
         self.unflushed.remove(&connection);
-        // Nothing is said there any more.
+        // Nothing more is sent on this connection.
         drop(found.outlet().flush());
         if self.registry.deregister(&mut found.stream).is_err() {
             self.all.insert(connection, found);
@@ -365,7 +368,8 @@ impl Connections {
         Some(found)
     }
 
-    /// Goes on with the connections of requests that their workers have left: one that has ended is found so.
+    /// Takes back the request connections that their workers have released. The next read detects
+    /// those that are closed.
     pub(crate) fn resume_left(&mut self) {
         let left: Vec<_> = self.lent_requests.extract_if(.., |_, lent| lent.is_left()).collect();
         for (connection, lent) in left {
@@ -381,14 +385,16 @@ impl Connections {
         }
     }
 
-    /// Hands the requests and answers of `from` to `take` that have arrived, and that their worker has not come to yet.
+    /// Passes to `take` the requests and replies from `from` that have arrived but that a worker
+    /// has not read yet.
     pub(crate) fn read_rest(&mut self, from: Member, mut take: impl FnMut(Member, &[u8])) {
         for lent in self.lent_requests.values().filter(|lent| lent.from() == from) {
             lent.read(&mut self.scratch, &mut take);
         }
     }
 
-    /// As [`Connections::close`]; if a worker reads requests there, `take` gets those that it has not come to yet.
+    /// Like [`Connections::close`], but first passes to `take` any requests on the connection that
+    /// its worker has not read yet.
     pub(crate) fn read_rest_and_close(&mut self, connection: u64, take: impl FnMut(Member, &[u8])) {
         if let Some(lent) = self.lent_requests.get(&connection) {
             lent.read(&mut self.scratch, take);
@@ -396,17 +402,19 @@ impl Connections {
         self.close(connection);
     }
 
-    /// Who has sent requests or answers since the last call, on connections that are lent.
+    /// Returns the members that have sent data on detached request connections since the last call.
     pub(crate) fn heard_requests(&self) -> Vec<Member> {
         self.lent_requests.values().filter_map(LentRequests::heard).collect()
     }
 
-    /// Who has told of slots since the last call, on connections that are lent.
+    /// Returns the members that have sent data on detached replication connections since the last
+    /// call.
     pub(crate) fn heard(&self) -> Vec<Member> {
         self.lent.values().filter_map(Lent::heard).collect()
     }
 
-    /// Ends the connections whose time to open, or to say something, is over, and notes which of those that were lent have ended.
+    /// Closes the connections whose setup has timed out, and reports detached replication
+    /// connections that have ended.
     pub(crate) fn tick(&mut self, now: Instant) {
         let is_over = |_: &u64, lent: &mut Lent| lent.is_over();
         let over: Vec<_> = self.lent.extract_if(.., is_over).collect();
