@@ -1,11 +1,11 @@
-//! HTTP over a socket.
+//! Tests HTTP key requests over a socket.
 
 use std::io::Write as _;
 
 use crate::{Client, start};
 use ringhold::Node;
 
-/// Sends a request without a body; status and body of the answer, and the answer's head.
+/// Sends a request and returns the response status, body and head.
 #[track_caller]
 fn ask(client: &mut Client, line: &str, fields: &str, body: &str) -> (u16, String, String) {
     let len = body.len();
@@ -194,12 +194,13 @@ fn a_post_counts_touches_and_appends() {
     ] {
         check(line, "", status, code);
     }
-    // The colon belongs to the key everywhere but behind the last one of a POST.
+    // A colon is part of the key, except for the last colon of a POST path, which introduces the
+    // verb.
     check("PUT /v1/keys/x:touch", "colon", 201, "");
     check("GET /v1/keys/x%3Atouch", "", 200, "colon");
     check("POST /v1/keys/x:touch:append", "!", 204, "");
     check("GET /v1/keys/x:touch", "", 200, "colon!");
-    // Databases of RESP are namespaces.
+    // RESP databases are namespaces.
     check("PUT /v1/ns/db3/keys/k", "three", 201, "");
     check("GET /v1/keys/k", "", 404, "no-such-key");
     let mut resp = Client::connect(&node.resp()[0]);
@@ -255,7 +256,7 @@ fn a_head_is_never_answered_with_a_body() {
         client.send(format!("{head}GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n"));
         let answer = client.head();
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{target}: {answer}");
-        // The next answer begins right behind the head.
+        // The next response starts immediately after the head.
         assert_eq!(client.answer().1, b"value", "{target} {fields}");
     }
     client.send("HEAD /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 999999999\r\n\r\n");
@@ -286,7 +287,7 @@ fn a_large_value_under_a_long_key_arrives_whole() {
     let key = "k".repeat(40_000);
     let value: String = ('a'..='w').cycle().take(300_000).collect();
     let mut client = Client::connect(&node.http()[0]);
-    // In two parts, so that the value is received apart from its head.
+    // Send the body in two writes, so that the rest of the value arrives separately from the head.
     let (first, second) = value.split_at(100_000);
     client.send(format!(
         "PUT /v1/keys/{key} HTTP/1.1\r\nHost: localhost\r\nContent-Length: 300000\r\n\r\n{first}"
@@ -332,7 +333,7 @@ fn reads_that_repeat_the_one_before_are_answered_alike() {
             assert!(*status != 200 || found == body.as_bytes(), "{target}");
         }
     }
-    // Another Host is looked at anew.
+    // A request with a different `Host` is validated again.
     client.send("GET /v1/keys/a HTTP/1.1\r\nHost: evil.example\r\n\r\n");
     assert!(client.answer().0.starts_with("HTTP/1.1 403"));
     node.stop();
@@ -350,7 +351,7 @@ fn a_precondition_says_nothing_of_what_would_fail_without_it() {
     ] {
         assert_eq!(ask(&mut client, line, "If-Match: *\r\n", "").0, status, "{line}");
     }
-    // Fields of one name are one list.
+    // Repeated header fields are combined into one list.
     let (_, _, head) = ask(&mut client, "PUT /v1/keys/k", "", "v");
     let tag = etag(&head);
     for fields in [
@@ -382,7 +383,7 @@ fn a_client_of_http_1_0_is_told_that_its_connection_stays() {
 fn a_problem_says_where_its_key_is() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    // The slot of "foo" is that of Redis Cluster.
+    // The key `foo` hashes to the same slot as in Redis Cluster.
     let (_, body, _) = ask(&mut client, "GET /v1/keys/foo", "", "");
     let place = format!("\"map\":{},\"slot\":12182,", node.cluster().idx);
     assert!(body.contains(&place), "{body}");
@@ -393,12 +394,13 @@ fn a_problem_says_where_its_key_is() {
 fn an_answer_to_what_is_not_read_arrives() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    // The node answers and reads no value; a reset would take the answer away.
+    // The node responds without storing the value. It must not reset the connection, which would
+    // discard the response.
     let head = "PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 999999999\r\n\r\n";
     client.send(head.to_owned() + &"v".repeat(500_000));
     let refused = client.rest();
     assert!(refused.starts_with("HTTP/1.1 413 "), "{refused}");
-    // It does not listen for ever.
+    // The node discards only a limited amount of the body before it closes the connection.
     let mut client = Client::connect(&node.http()[0]);
     client.send(head);
     let part = [b'v'; 65_536];
@@ -504,7 +506,7 @@ fn a_time_to_live_is_the_querys_or_the_fields_and_goes_with_the_value() {
     assert_eq!(age("PUT /v1/keys/k", cached).0, None, "what a cache is told is no time to live");
     assert!(near(age("PUT /v1/keys/k?ttl=90s", "").0, 90));
     assert_eq!(age("PUT /v1/keys/k", "").0, None, "a value without one takes it away");
-    // A counter has what it was made with.
+    // `ttl` and `initial` apply only when the counter is created.
     let (ttl, value, _, _) = age("POST /v1/keys/k:incr?ttl=80s&initial=100", "");
     assert_eq!((ttl, value.as_str()), (None, "8"), "it was there");
     node.stop();
@@ -524,7 +526,7 @@ fn a_counter_has_the_end_and_the_beginning_it_was_made_with() {
     let (_, _, head) = ask(&mut client, "GET /v1/keys/c", "", "");
     assert_eq!(etag(&head), counted);
     assert!(head.contains("max-age=359") || head.contains("max-age=3600"), "{head}");
-    // A touch changes the end and nothing else.
+    // `touch` changes only the expiry time.
     assert_eq!(ask(&mut client, "POST /v1/keys/c:touch?ttl=2h", "", "").0, 204);
     let (_, value, head) = ask(&mut client, "GET /v1/keys/c", "", "");
     assert_eq!((value.as_str(), etag(&head)), ("12", counted.clone()));
@@ -562,7 +564,8 @@ fn who_never_reads_its_answers_does_not_hinder_others() {
     let value = "v".repeat(8_000);
     assert_eq!(ask(&mut client, "PUT /v1/keys/k", "", &value).0, 201);
     let mut deaf: Vec<Client> = (0..3).map(|_| Client::connect(&node.http()[0])).collect();
-    // The last one is the control plane's.
+    // The last client first requests `/livez`, which hands its connection over to the control
+    // plane.
     let asked = ["", "", "GET /livez HTTP/1.1\r\nHost: localhost\r\n\r\n"];
     let gets = "GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(1_000);
     for (deaf, asked) in deaf.iter_mut().zip(asked) {
@@ -570,7 +573,7 @@ fn who_never_reads_its_answers_does_not_hinder_others() {
         deaf.stream
             .set_write_timeout(Some(std::time::Duration::from_millis(300)))
             .expect("a time-out can be set");
-        // The node stops reading once its answers are not taken, so the socket fills up.
+        // The node stops reading while its responses go unread, so the socket buffer fills up.
         while deaf.stream.write_all(gets.as_bytes()).is_ok() {}
     }
     for line in ["GET /v1/keys/k", "GET /v1/keys/k?consistency=eventual"] {
@@ -617,11 +620,11 @@ fn who_sends_too_slowly_is_told_so() {
             "{half}"
         );
     }
-    // Who has asked for nothing is told nothing.
+    // An idle connection that has sent nothing is closed without a response.
     for address in [&node.http()[0], &node.resp()[0]] {
         assert_eq!(Client::connect(address).rest(), "");
     }
-    // A connection of the control plane has the same patience.
+    // Control plane connections have the same idle timeout.
     let mut client = Client::connect(&node.http()[0]);
     assert_eq!(ask(&mut client, "GET /livez", "", "").0, 200);
     assert_eq!(client.rest(), "");

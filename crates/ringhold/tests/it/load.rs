@@ -1,4 +1,4 @@
-//! What requests cost, as a node and a cluster tell it.
+//! Tests the load statistics of nodes and clusters, and the detection and leasing of hot keys.
 
 use std::time::Instant;
 
@@ -10,7 +10,8 @@ use crate::client::{BOTH, connect_over, run};
 use crate::routing::trio;
 use crate::{Client, DEADLINE, send, start};
 
-/// Keys, microseconds, bytes received and sent, of the slot of `key`.
+/// Returns the statistics of the slot of `key`: key count, CPU time in microseconds, bytes received
+/// and bytes sent.
 fn stats(client: &mut Client, key: &str) -> [i64; 4] {
     let slot = Slot::of_key(key.as_bytes()).number();
     client.check(
@@ -23,7 +24,7 @@ fn stats(client: &mut Client, key: &str) -> [i64; 4] {
     })
 }
 
-/// Repeats `ask` until it has an answer.
+/// Calls the closure until it returns `Some`, and panics on timeout.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
 fn until<T>(mut ask: impl FnMut() -> Option<T>) -> T {
@@ -48,14 +49,15 @@ fn a_command_that_costs_twice_as_much_is_seen_to() {
             }
         }
     };
-    // So few that each is measured.
+    // The request rate is low enough that every request is sampled.
     ask(&mut client);
     for (key, count) in words {
         let len = rounds * (8 + 2 * i64::try_from(count).expect("few"));
         let told = until(|| Some(stats(&mut client, key)).filter(|stats| stats[2] >= len));
         assert_eq!([told[0], told[3]], [0, rounds * 4], "no key, and short answers");
     }
-    // The machine's other guests take time that counts as the thread's: it averages out.
+    // CPU time stolen by other virtual machines is charged to the thread. Repeat until that
+    // averages out.
     until(|| {
         let [one, other] = words.map(|(key, _)| stats(&mut client, key)[1]);
         let is_twice = (3 * one..6 * one).contains(&(2 * other));
@@ -93,7 +95,7 @@ fn the_keys_that_are_asked_for_most_are_told() {
     node.stop();
 }
 
-/// A reply of RESP2, lists as such.
+/// Reads a RESP2 reply and converts it to JSON.
 fn reply(client: &mut Client) -> Value {
     let line = client.line();
     match line.split_at(1) {
@@ -105,7 +107,7 @@ fn reply(client: &mut Client) -> Value {
     }
 }
 
-/// What `HOTKEYS GET` has under this name, of the first node.
+/// Returns the field `name` of the first node in a `HOTKEYS GET` reply.
 fn tracked(told: &Value, name: &str) -> Value {
     let fields = told[0].as_array().expect("a map of each node");
     let at = fields.iter().step_by(2).position(|field| field == name);
@@ -178,7 +180,7 @@ fn a_session_is_one_of_all_nodes_and_of_chosen_slots_where_nodes_are_shown() {
     ask(&mut client, "HOTKEYS STOP");
     assert_eq!(ask(&mut client, "HOTKEYS RESET"), "OK");
     assert_eq!(ask(&mut client, "HOTKEYS GET"), Value::Null);
-    // One that has the slot, and others that do not.
+    // Only the node that owns the slot can start the session.
     let mut viewers = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
     let start = "HOTKEYS START METRICS 1 CPU SLOTS 1 7";
     let started = viewers.iter_mut().filter_map(|viewer| {
@@ -219,7 +221,7 @@ fn every_node_tells_the_load_of_all() {
     let slots = load["slots"].as_array().expect("a list");
     assert!(!slots.is_empty() && load["imbalance"].as_f64() >= Some(1.0), "{load}");
     assert_eq!(send(&mut http, "GET /v1/cluster/load?slots=x", "", "").0, 400);
-    // Two of three are gone, so nobody decides that they are dead.
+    // With two of three nodes down there is no quorum to declare them dead.
     let [first, second, third] = nodes;
     first.abandon();
     second.abandon();
@@ -230,14 +232,15 @@ fn every_node_tells_the_load_of_all() {
     third.stop();
 }
 
-/// The value of a counter of `/metrics`.
+/// Returns the value of a counter from `/metrics`.
 fn counter(client: &mut Client, name: &str) -> u64 {
     let text = send(client, "GET /metrics", "", "").2;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("no {name}"))
 }
 
-/// Three nodes that lend what is read 50 times a second, with a client of each.
+/// Starts three nodes that lease keys read at least 50 times per second, and connects an HTTP
+/// client to each.
 fn lending_trio() -> ([Node; 3], [Client; 3]) {
     let nodes = trio();
     let mut web = nodes.each_ref().map(|node| Client::connect(&node.http()[0]));
@@ -248,12 +251,13 @@ fn lending_trio() -> ([Node; 3], [Client; 3]) {
     (nodes, web)
 }
 
-/// How many reads each node has answered from what was lent.
+/// Returns the number of reads that each node has served under a hot-key lease.
 fn borrowed(web: &mut [Client; 3]) -> [u64; 3] {
     web.each_mut().map(|client| counter(client, "ringhold_borrowed_reads_total"))
 }
 
-/// As clients send it; inline commands are for people.
+/// `GET hot` as a RESP array, the form that client libraries send. Inline commands are meant for
+/// interactive use.
 const GET_HOT: &str = "*2\r\n$3\r\nGET\r\n$3\r\nhot\r\n";
 
 #[test]
@@ -262,7 +266,7 @@ fn a_hot_key_is_read_at_every_node_and_never_an_old_value_of_it() {
     let mut plain = nodes.each_ref().map(|node| Client::connect(&node.resp()[0]));
     let (mut round, mut seen) = (0, 0);
     until(|| {
-        // Through another node each time, and read through all of them after that.
+        // Write through a different node in each round, then read through every node.
         plain[round % 3].check(&format!("SET hot {round:06}\r\n"), "+OK\r\n");
         for client in &mut plain {
             let (ask, answer) = (GET_HOT.repeat(20), format!("$6\r\n{round:06}\r\n").repeat(20));
@@ -273,16 +277,17 @@ fn a_hot_key_is_read_at_every_node_and_never_an_old_value_of_it() {
         seen = borrowed(&mut web).iter().sum();
         (seen >= 100 && round >= 100).then_some(())
     });
-    // Each node counts what it answers, and together it is one key.
+    // Each node counts the reads that it serves. The report merges the counts into one entry for
+    // the key.
     until(|| {
         plain
             .iter_mut()
             .for_each(|client| client.check(GET_HOT, &format!("$6\r\n{:06}\r\n", round - 1)));
         let (_, _, told) = send(&mut web[0], "GET /v1/hotkeys", "", "");
-        // By requests and by bytes.
+        // The key appears once in the ranking by requests and once in the ranking by bytes.
         (told.matches(r#""key":"hot""#).count() == 2).then_some(())
     });
-    // Who finds the nodes of its keys by itself may stay, if it says that it only reads.
+    // After `READONLY`, a Redis Cluster client can read the hot key on any node without a redirect.
     let mut viewers = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
     viewers.iter_mut().for_each(|client| client.check("READONLY\r\n", "+OK\r\n"));
     let value = format!("$6\r\n{:06}\r\n", round - 1);
@@ -294,7 +299,7 @@ fn a_hot_key_is_read_at_every_node_and_never_an_old_value_of_it() {
         });
         (answered.count() == 3).then_some(())
     });
-    // Who takes that back is sent to the key's node again.
+    // After `READWRITE`, the client is redirected to the key's primary again.
     let moved = viewers.iter_mut().map(|client| {
         client.check(&format!("READWRITE\r\n{GET_HOT}"), "+OK\r\n");
         client.line()

@@ -1,4 +1,4 @@
-//! Values that the library's clients load when they are missing.
+//! Tests `Client::get_or_load`, which runs a loader on a cache miss.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,7 +11,7 @@ use crate::client::{connect, run, text};
 use crate::routing::trio;
 use crate::{DEADLINE, start};
 
-/// Loads "loaded", and counts that.
+/// Returns a loader that yields `"loaded"` and counts its calls in `loads`.
 fn counted(loads: &Arc<AtomicUsize>) -> impl FnOnce() -> std::future::Ready<Loaded> + use<> {
     let loads = Arc::clone(loads);
     move || {
@@ -26,7 +26,7 @@ type Loaded = Result<Option<&'static str>, String>;
 fn one_of_many_callers_of_many_clients_loads_and_all_have_the_value() {
     let nodes = trio();
     run(async {
-        // Two of them are in their nodes' process.
+        // Two of the four clients are in-process.
         let mut clients = vec![nodes[0].client(), nodes[1].client()];
         for _ in 0..2 {
             clients.push(connect(&nodes).await);
@@ -70,7 +70,7 @@ fn a_load_that_fails_fails_for_all_who_waited_and_others_try_at_once() {
             let load = counted(&loads);
             tokio::spawn(async move { client.get_or_load("k", load).within(DEADLINE * 3).await })
         });
-        // Both have asked whether there is a value before it fails.
+        // Give both callers time to look up the key before the loader fails.
         for _ in 0..100 {
             assert_eq!(one.get("k").await.expect("it is read"), None);
         }
@@ -81,7 +81,8 @@ fn a_load_that_fails_fails_for_all_who_waited_and_others_try_at_once() {
         }
         let value = stranger.await.expect("it does not panic").expect("it is loaded");
         assert_eq!((text(value).as_deref(), loads.load(Ordering::Relaxed)), (Some("loaded"), 1));
-        // So does one that panics, which its caller hears of.
+        // A loader that panics also lets the next caller load. The panic propagates to its own
+        // caller.
         let panicking = one.clone();
         let load = || async { panic!("broken") as Loaded };
         let call = tokio::spawn(async move { panicking.get_or_load("p", load).await });
@@ -218,7 +219,7 @@ fn nobody_waits_while_a_stale_value_is_renewed() {
         let loads = Arc::new(AtomicUsize::new(0));
         assert_eq!(value_of(&client, counted(&loads)).await.as_deref(), Some("loaded"));
         while !client.entry("k").await.expect("it is read").expect("it is kept").is_stale {}
-        // This load never ends: all read what there is.
+        // This refresh never finishes, so every caller reads the stale value.
         let began = Arc::new(Notify::new());
         let tell = Arc::clone(&began);
         let call = client.get_or_load("k", || async move {
@@ -258,7 +259,8 @@ fn a_value_is_renewed_before_its_time_is_over_and_read_meanwhile() {
             assert_eq!(text(value).as_deref(), Some("old"));
         }
         assert_eq!(loads.load(Ordering::Relaxed), 0, "an hour is long before its end");
-        // Four of five callers draw more than an hour: one of them loads.
+        // About four in five callers draw an early-refresh window longer than the one-hour TTL, but
+        // only one of them loads.
         for _ in 0..100 {
             let value = read(5 * HOUR).await.expect("it is there");
             assert_eq!(text(value).as_deref(), Some("old"));

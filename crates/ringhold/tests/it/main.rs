@@ -1,4 +1,5 @@
-//! A whole node over real sockets on loopback: what only the edge can get wrong.
+//! Integration tests that run whole nodes over loopback sockets. They cover the I/O layer, which
+//! tests of the I/O-free core cannot reach.
 #![cfg(not(shuttle))]
 
 mod answers;
@@ -28,10 +29,10 @@ use std::time::Duration;
 use ringhold::Node;
 use ringhold::settings::{ListenAddress, Settings};
 
-/// How long a test waits for an answer before it fails.
+/// Maximum time that a test waits for a reply or a condition.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// Settings of a small node on free ports.
+/// Returns settings for a small node that listens on ephemeral ports.
 fn settings() -> Settings {
     let mut settings = Settings::defaults(128 << 20, 2, "test");
     let free: ListenAddress = "127.0.0.1:0".parse().expect("an address");
@@ -46,7 +47,8 @@ fn start() -> Node {
     Node::start(&settings()).expect("it starts")
 }
 
-/// A node whose password is `secret`; no two tests use the same `name`.
+/// Starts a node with the password `secret`. `name` must be unique across tests, because it names
+/// the password file.
 fn with_password(name: &str) -> Node {
     start_with_password(settings(), name)
 }
@@ -67,7 +69,7 @@ fn tcp(address: &ListenAddress) -> SocketAddr {
     }
 }
 
-/// A client connection whose reads fail the test when they take too long.
+/// A raw TCP client whose reads and writes fail the test on timeout.
 struct Client {
     stream: TcpStream,
 }
@@ -85,7 +87,7 @@ impl Client {
         self.stream.write_all(bytes.as_ref()).expect("the node reads");
     }
 
-    /// Reads exactly as many bytes as `expected` has, and compares.
+    /// Reads `expected.len()` bytes and asserts that they equal `expected`.
     #[track_caller]
     fn expect(&mut self, expected: impl AsRef<[u8]>) {
         let expected = expected.as_ref();
@@ -94,14 +96,14 @@ impl Client {
         assert_eq!(String::from_utf8_lossy(&read), String::from_utf8_lossy(expected));
     }
 
-    /// Sends `request` and expects `answer`.
+    /// Sends `request` and asserts that the given reply follows.
     #[track_caller]
     fn check(&mut self, request: &str, answer: &str) {
         self.send(request);
         self.expect(answer);
     }
 
-    /// Reads a line, without its break.
+    /// Reads a line and strips its CRLF.
     #[track_caller]
     fn line(&mut self) -> String {
         let mut line = Vec::new();
@@ -123,14 +125,15 @@ impl Client {
         String::from_utf8_lossy(&bytes[..len]).into_owned()
     }
 
-    /// What `INFO` says.
+    /// Sends `INFO` and returns the reply.
     #[track_caller]
     fn info(&mut self) -> String {
         self.send("INFO\r\n");
         self.bulk()
     }
 
-    /// The memory of this process, in bytes, as the node saw it within the last second. Other tests share it: what one of them takes is to be seen as growth.
+    /// Returns the resident set size of this process in bytes, as sampled by the node within the
+    /// last second. All tests share the process, so compare against an earlier reading.
     #[track_caller]
     fn rss(&mut self) -> u64 {
         let info = self.info();
@@ -138,7 +141,7 @@ impl Client {
         rss.expect("it is there").trim().parse().expect("a number")
     }
 
-    /// Asks until `INFO` has `line`.
+    /// Polls `INFO` until the reply contains `line`.
     #[track_caller]
     fn await_info(&mut self, line: &str) {
         let is_there = (0..100_000).any(|_| self.info().lines().any(|found| found == line));
@@ -153,7 +156,7 @@ impl Client {
         String::from_utf8_lossy(&rest).into_owned()
     }
 
-    /// Reads the head of an HTTP answer.
+    /// Reads the status line and headers of an HTTP response.
     #[track_caller]
     fn head(&mut self) -> String {
         let mut head = Vec::new();
@@ -165,7 +168,7 @@ impl Client {
         String::from_utf8(head).expect("heads are text")
     }
 
-    /// Reads one HTTP answer: its head, and a body of as many bytes as it announces.
+    /// Reads one HTTP response and returns its head and its body of `Content-Length` bytes.
     #[track_caller]
     fn answer(&mut self) -> (String, Vec<u8>) {
         let head = self.head();
@@ -176,7 +179,7 @@ impl Client {
     }
 }
 
-/// Sends a request with a body and returns status, head and body.
+/// Sends an HTTP request with a body and returns the response status, head and body.
 #[track_caller]
 fn send(client: &mut Client, line: &str, fields: &str, body: &str) -> (u16, String, String) {
     let len = body.len();

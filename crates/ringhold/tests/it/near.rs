@@ -1,4 +1,4 @@
-//! Values that a client keeps for a moment.
+//! Tests the client's near cache, which keeps values locally with bounded staleness.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
@@ -33,7 +33,8 @@ fn nothing_is_told_that_was_overwritten_longer_ago_than_said() {
     BOTH.into_iter().for_each(count_and_read);
 }
 
-/// One client counts up, another one reads with a memory of its own, and a node dies meanwhile.
+/// Checks the staleness bound while one client increments a counter, another reads it through a
+/// near cache, and a node fails.
 fn count_and_read(transport: Transport) {
     let mut nodes = Vec::from(trio());
     let is_over = AtomicBool::new(false);
@@ -45,7 +46,7 @@ fn count_and_read(transport: Transport) {
                 let writer = Client::connect(addresses.clone()).await.expect("they are there");
                 let builder = Client::builder().near("near:", MAX_STALENESS).transport(transport);
                 let reader = builder.connect(addresses).await.expect("they are there");
-                // When each number was acknowledged, or known to be there.
+                // The time at which each counter value was acknowledged or first observed.
                 let mut acknowledged = vec![Instant::now()];
                 while !is_over.load(Ordering::Relaxed) || acknowledged.len() < 20 {
                     match writer.incr("near:n", 1).await {
@@ -117,7 +118,8 @@ fn read_own(node: &Node, transport: Transport) {
             [1999; 2]
         );
         assert!(client.near_stats().hits > before.hits);
-        // Other keys are asked for each time, and what others delete is gone in a moment.
+        // Keys outside the prefix are never cached. A deletion by another client soon becomes
+        // visible.
         let other = connect(std::slice::from_ref(node)).await;
         other.set("far", "1").await.expect("it is stored");
         assert_eq!(number(&client, "far").await, 1);
@@ -128,7 +130,7 @@ fn read_own(node: &Node, transport: Transport) {
     });
 }
 
-/// What stands between a client and the only node that it knows, and can hold the questions about changes.
+/// A proxy between a client and its only known node. It can leave invalidation polls unanswered.
 #[derive(Debug, Default)]
 struct Relay {
     is_cut: AtomicBool,
@@ -136,7 +138,7 @@ struct Relay {
 }
 
 impl Relay {
-    /// Begins to stand before a node; where.
+    /// Starts proxying to `node` and returns the proxy's address.
     fn start(self: &Arc<Self>, node: &Node) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
         let address = listener.local_addr().expect("it has one").to_string();
@@ -153,7 +155,7 @@ impl Relay {
         address
     }
 
-    /// Hands on one request after the other; `None`: the client is gone.
+    /// Forwards requests one at a time. Returns `None` when the client disconnects.
     fn serve(&self, mut client: TcpStream, mut node: crate::Client) -> Option<()> {
         let mut requests = BufReader::new(client.try_clone().ok()?);
         loop {
@@ -180,11 +182,11 @@ impl Relay {
     }
 }
 
-/// The map of a node's cluster, in which it has this address and all slots.
+/// Returns a map of the node's cluster in which a single node at `address` owns every slot.
 fn map_of(node: &mut crate::Client, address: &str) -> String {
     let (_, _, map) = send(node, "GET /v1/cluster?slots=false", "", "");
     let map: serde_json::Value = serde_json::from_str(&map).expect("JSON");
-    // A zero of 16 bits for each slot.
+    // Base64 of one 16-bit zero per slot.
     let slots = "AAAA".repeat(10922) + "AAA=";
     serde_json::json!({
         "index": 1,
@@ -195,7 +197,7 @@ fn map_of(node: &mut crate::Client, address: &str) -> String {
     .to_string()
 }
 
-/// Reads until `is_it`, which is given how many reads took a request.
+/// Reads until `is_it` holds for the number of near-cache misses since the call began.
 async fn read_until(client: &Client, is_it: impl Fn(u64) -> bool) {
     let (begun, misses) = (Instant::now(), client.near_stats().misses);
     while !is_it(client.near_stats().misses - misses) {
@@ -205,7 +207,8 @@ async fn read_until(client: &Client, is_it: impl Fn(u64) -> bool) {
     }
 }
 
-/// Reads with no request for much longer than a value could be used if nobody said that it is still the newest.
+/// Reads until there has been no miss for four times the staleness bound. This is only possible if
+/// the node keeps confirming that the cached value is current.
 async fn read_without_requests(client: &Client) {
     let begun = Instant::now();
     let mut since = (begun, client.near_stats().misses);
@@ -220,7 +223,8 @@ async fn read_without_requests(client: &Client) {
     }
 }
 
-/// Reads until it is told `newest`, which was acknowledged just now.
+/// Reads until the client returns `newest`, which has just been acknowledged, and checks the
+/// staleness bound.
 async fn read_newest(client: &Client, newest: usize) {
     let acknowledged = Instant::now();
     loop {
@@ -236,7 +240,7 @@ async fn read_newest(client: &Client, newest: usize) {
 #[test]
 fn values_are_kept_while_nobody_says_that_they_changed_and_end_when_nobody_is_heard() {
     let (node, relay) = (crate::start(), Arc::new(Relay::default()));
-    // One that is alone serves every key, and knows nothing of those of others.
+    // A standalone node serves every key, but knows nothing of the other node's writes.
     let stranger = crate::start();
     let addresses = [relay.start(&node), stranger.http()[0].to_string()];
     run(async {
@@ -252,7 +256,8 @@ fn values_are_kept_while_nobody_says_that_they_changed_and_end_when_nobody_is_he
         let stats = reader.near_stats();
         assert!(stats.invalidations > 0 && stats.staleness_max < MAX_STALENESS, "{stats:?}");
         assert!(stats.staleness_mean <= stats.staleness_max, "{stats:?}");
-        // Whoever is not heard says nothing of what changes now, and nothing of what does not.
+        // Without invalidation responses the client cannot tell which keys have changed, so cached
+        // values must expire.
         relay.is_cut.store(true, Ordering::Relaxed);
         read_until(&reader, |_| relay.held.load(Ordering::Relaxed) > 0).await;
         for newest in 20..23 {
@@ -310,7 +315,7 @@ fn a_whole_namespace_is_kept() {
     node.stop();
 }
 
-/// Reads a key until that takes no request.
+/// Reads a key until the near cache records a hit.
 async fn read_until_used(client: &Client) {
     let begun = Instant::now();
     while client.near_stats().hits == 0 {

@@ -1,4 +1,4 @@
-//! What an operator does with a running cluster over HTTP.
+//! Tests the HTTP operations that change a running cluster.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,14 +15,14 @@ use crate::{Client, DEADLINE, send};
 
 const ALL: usize = SLOTS as usize;
 
-/// Sends JSON; the status, and what was answered.
+/// Sends a JSON request and returns the response status and JSON body.
 #[track_caller]
 fn ask(client: &mut Client, line: &str, body: &str) -> (u16, Value) {
     let (status, _, text) = send(client, line, "Content-Type: application/json\r\n", body);
     (status, serde_json::from_str(&text).expect("JSON"))
 }
 
-/// Asks for a change, and waits until its operation is done.
+/// Requests a cluster change and waits until its operation succeeds.
 #[track_caller]
 fn change(client: &mut Client, line: &str, body: &str) -> Value {
     let (status, operation) = ask(client, line, body);
@@ -33,7 +33,7 @@ fn change(client: &mut Client, line: &str, body: &str) -> Value {
     operation
 }
 
-/// What an operation is once it has ended.
+/// Polls an operation until it stops running, and returns its final state.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
 fn await_end(client: &mut Client, mut operation: Value) -> Value {
@@ -75,7 +75,7 @@ fn a_standby_node_is_added_drained_and_removed() {
     assert!(operation["bytes_total"].as_u64() > Some(0), "that of k: {operation}");
     assert_eq!(operation["bytes_done"], operation["bytes_total"]);
     assert!(operation["bytes_per_s"].is_u64() && operation["phase"].is_null(), "{operation}");
-    // The other node is asked what the first one does.
+    // The second node can report an operation that the first node runs.
     let path = format!("/v1/cluster/operations/{}", operation["id"].as_str().expect("a text"));
     assert_eq!(ask(&mut other, &format!("GET {path}"), ""), (200, operation));
     assert_eq!(ask(&mut other, &format!("DELETE {path}"), "").1["code"], "operation-ended");
@@ -224,7 +224,8 @@ fn a_node_that_died_is_let_go_for_good_as_often_as_that_is_said() {
     first.stop();
 }
 
-/// Sends a command as clients of Redis Cluster do, at first to `port`: who answered it, what, and how often the command was sent on.
+/// Sends a command to `port` and follows `MOVED` redirects, as a Redis Cluster client does. Returns
+/// the port that replied, the reply, and the number of redirects.
 fn follow(
     clients: &mut BTreeMap<String, Client>,
     mut port: String,
@@ -253,7 +254,7 @@ fn who_follows_redirections_is_not_sent_to_and_fro_while_slots_move() {
         let command = format!("EXISTS key:{number}\r\n");
         let (port, answer, redirections) = follow(&mut clients, home, &command);
         assert_eq!(answer, ":0");
-        // Redis's own clients give up after 5 or 16.
+        // Redis client libraries give up after 5 or 16 redirects.
         assert!(redirections <= 5, "{redirections} for key:{number}");
         (port, redirections > 0)
     };
@@ -277,12 +278,14 @@ fn who_follows_redirections_is_not_sent_to_and_fro_while_slots_move() {
             }
         }
     });
-    // A third of them each time that a node comes or goes, if a round is quick.
+    // Each drain or undrain moves a third of the keys, and a fast enough pass over the keys sees
+    // every move.
     assert!(moved > 50, "{moved}");
     nodes.into_iter().for_each(Node::stop);
 }
 
-/// Fills a cluster, and has copies made so slowly that no operation that needs them ends.
+/// Loads data and throttles transfers so much that any operation that must sync a replica keeps
+/// running.
 fn slow_down(node: &Node) {
     let mut client = resp(node);
     for number in 0..300 {
@@ -291,7 +294,7 @@ fn slow_down(node: &Node) {
     change(&mut http(node), "PATCH /v1/cluster", r#"{"transfer_rate":10000}"#);
 }
 
-/// Begins a change that takes long; the request that cancels it.
+/// Starts a long-running change and returns the request line that cancels it.
 #[track_caller]
 fn begin(client: &mut Client, line: &str, body: &str) -> String {
     let (status, operation) = ask(client, line, body);
@@ -299,7 +302,8 @@ fn begin(client: &mut Client, line: &str, body: &str) -> String {
     format!("DELETE /v1/cluster/operations/{}", operation["id"].as_str().expect("a text"))
 }
 
-/// Begins a change at the first node and cancels it at the second; the cluster is then to be as it was.
+/// Starts a change on the first node, cancels it on the second, and asserts that the cluster is
+/// restored.
 #[track_caller]
 fn check_cancelled([first, second]: [&Node; 2], line: &str, body: &str) {
     let (client, other) = (&mut http(first), &mut http(second));

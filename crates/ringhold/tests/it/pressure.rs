@@ -1,4 +1,4 @@
-//! What several nodes do with much more than their memory holds.
+//! Tests a cluster under a workload much larger than its memory.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use ringhold_types::slot::SLOTS;
 use crate::Client;
 use crate::cluster::{await_all, named, replicated};
 
-/// The memory of each node, in bytes.
+/// Memory limit of each node in bytes.
 const MEMORY: u64 = 8 << 20;
-/// Bytes of a value.
+/// Length of each value in bytes.
 const VALUE_LEN: usize = 2000;
-/// Keys: three times what fits once into all nodes.
+/// Number of keys: three times as many as all nodes together could hold without replication.
 const KEYS: u64 = 40_000;
-/// Requests that are sent together.
+/// Number of requests per pipeline.
 const BATCH: usize = 100;
 
 fn start_small(name: &str, join: &[&Node]) -> Node {
@@ -24,22 +24,24 @@ fn start_small(name: &str, join: &[&Node]) -> Node {
     Node::start(&settings).expect("it starts")
 }
 
-/// What a client was told, and what that came to.
+/// The results that a client has observed.
 #[derive(Debug, Default)]
 struct Seen {
-    /// The last number that was acknowledged for each key.
+    /// The last acknowledged value of each key.
     written: BTreeMap<u64, u64>,
     hits: u64,
     misses: u64,
-    /// Requests that were to be tried again.
+    /// Number of requests rejected with `TRYAGAIN`.
     refused: u64,
 }
 
-/// Writes so many values through `client`, and reads others; each read shows the last one that was acknowledged, or none.
+/// Sends about `count` random writes and reads. Asserts that each read returns the last
+/// acknowledged value or a miss.
 fn overwrite(client: &mut Client, seen: &mut Seen, prng: &mut Prng, count: u64) {
     let filler = "x".repeat(VALUE_LEN - 20);
     for _ in 0..count / BATCH as u64 {
-        // No key twice in a batch: what a refused write leaves is then known.
+        // Keys are unique within a batch, so the expected value is known even if a write is
+        // rejected.
         let keys: BTreeMap<u64, bool> =
             (0..BATCH).map(|_| (prng.below(KEYS), prng.chance(3, 4))).collect();
         let number = prng.below(u64::MAX);
@@ -78,7 +80,7 @@ fn a_full_cluster_keeps_its_copies_and_its_promises() {
     await_all(&[&first, &second, &third], "two copies on three nodes", |it| replicated(it, 3));
     let (mut seen, mut prng) = (Seen::default(), Prng::new(1));
     let mut clients = [&first, &second].map(|node| Client::connect(&node.resp()[0]));
-    // Ten times what all of them hold of entries with two copies.
+    // Write ten times as much as the cluster can hold with two replicas.
     let is_whole = |it: &ClusterSnapshot| it.slots.replicated == usize::from(SLOTS);
     for turn in 0..60 {
         overwrite(&mut clients[turn % 2], &mut seen, &mut prng, 1000);
@@ -93,7 +95,7 @@ fn a_full_cluster_keeps_its_copies_and_its_promises() {
         overwrite(&mut clients[turn % 2], &mut seen, &mut prng, 1000);
         assert!(is_whole(&first.cluster()), "a copy was given up: {:#?}", first.cluster());
     }
-    // Two copies of each entry in 16 MiB: a tenth of the keys.
+    // With two replicas of each entry, 16 MiB holds about a tenth of the keys.
     let Seen { hits, misses, refused, .. } = seen;
     assert!(hits * 100 > (hits + misses) * 6, "{hits} hits and {misses} misses");
     assert!(refused * 100 < hits + misses, "{refused} were refused");

@@ -1,4 +1,4 @@
-//! RESP over a socket.
+//! Tests the RESP protocol and connection handling over a socket.
 
 use std::io::Read as _;
 use std::net::Shutdown;
@@ -98,7 +98,7 @@ fn who_never_reads_its_answers_does_not_hinder_others() {
     deaf.check(&format!("SET k {value}\r\n"), "+OK\r\n");
     deaf.stream.set_nonblocking(true).expect("it is a TCP socket");
     let gets = "GET k\r\n".repeat(10_000);
-    // The node stops reading once its answers are not taken, so the socket fills up.
+    // The node stops reading while its replies go unread, so the socket buffer fills up.
     while std::io::Write::write_all(&mut deaf.stream, gets.as_bytes()).is_ok() {}
     for _ in 0..4 {
         let mut other = Client::connect(&node.resp()[0]);
@@ -184,7 +184,7 @@ fn the_end_of_a_client_is_noticed_with_its_last_bytes() {
             client.send(request);
             let mut first = vec![0; answer.len()];
             client.stream.read_exact(&mut first).expect("the node answers");
-            // Held back, so that the bytes and the end arrive as one.
+            // Cork the socket so that the request and the FIN arrive in one segment.
             let socket = socket2::SockRef::from(&client.stream);
             socket.set_tcp_cork(true).expect("it is a TCP socket");
             client.send(request);
@@ -206,7 +206,7 @@ fn one_packet_may_hold_a_password_and_what_follows() {
         &format!("{}AUTH secret\r\n\r\nPING\r\n", "GET k\r\n".repeat(50)),
         &format!("{refused}+OK\r\n+PONG\r\n"),
     );
-    // What only a client with a password may send is read as soon as it has given it.
+    // The size limit for unauthenticated clients is lifted immediately after `AUTH`.
     let mut client = Client::connect(&node.resp()[0]);
     let value = "v".repeat(30_000);
     client.check(
@@ -235,7 +235,7 @@ fn who_is_one_too_many_is_told_so() {
     node.stop();
 }
 
-/// A node whose connections may hold a megabyte together.
+/// Starts a node whose connections share a 1 MiB buffer budget.
 fn start_narrow() -> Node {
     let mut settings = settings();
     settings.in_flight_len_max = 1 << 20;
@@ -248,14 +248,14 @@ fn while_answers_are_not_taken_others_wait_or_go_on_and_nobody_is_closed() {
     let mut client = Client::connect(&node.resp()[0]);
     let value = "v".repeat(4_000);
     client.check(&format!("SET k {value}\r\n"), "+OK\r\n");
-    // 16 MB: more than sockets take.
+    // A 16 MB reply, which is larger than the socket buffers.
     let command = format!("*4001\r\n$4\r\nMGET\r\n{}", "$1\r\nk\r\n".repeat(4_000));
     let whole = "*4000\r\n".len() + 4_000 * (value.len() + "$4000\r\n\r\n".len());
     let mut deaf: Vec<Client> = (0..6).map(|_| Client::connect(&node.resp()[0])).collect();
     for client in &mut deaf {
         client.send(&command);
     }
-    // How many have an answer that they do not take.
+    // Counts the clients that hold a large unread reply.
     let mut holding = || {
         client.send("CLIENT LIST\r\n");
         let list = client.bulk();
@@ -284,7 +284,8 @@ fn long_commands_of_many_clients_do_not_stand_in_each_others_way() {
     let node = start_narrow();
     let value = "v".repeat(4_000_000);
     std::thread::scope(|scope| {
-        // What a value is compared with is gathered before it is executed; what is added to one too, when others take the room.
+        // `DELIFEQ` always buffers its value before it executes. `APPEND` does too when other
+        // clients have used up the budget.
         for (name, answer) in [("$7\r\nDELIFEQ", ":0\r\n"), ("$6\r\nAPPEND", ":4000000\r\n")] {
             for number in 0..6 {
                 let (node, value) = (&node, &value);
@@ -340,7 +341,8 @@ fn who_waits_for_copies_that_there_are_not_waits_for_as_long_as_it_said() {
     let began = time_us(&mut one);
     one.expect(":0\r\n");
     assert!(time_us(&mut one) - began >= 70_000, "what follows waits too");
-    // Without a time it waits until somebody ends it, and only it.
+    // With a timeout of 0, `WAIT` blocks until the client is unblocked. Other clients are not
+    // affected.
     let waiting = |client: &mut Client, other: &mut Client, command: &str| {
         client.send("CLIENT ID\r\n");
         let id = client.line()[1..].to_owned();
@@ -366,7 +368,8 @@ fn who_waits_for_copies_that_there_are_not_waits_for_as_long_as_it_said() {
     let id = waiting(&mut one, &mut other, "CLIENT REPLY SKIP\r\nWAIT 1 0");
     other.check(&format!("CLIENT UNBLOCK {id} TIMEOUT\r\n"), ":1\r\n");
     one.expect("+PONG\r\n");
-    // A pause of others changes nothing; one that is gone waits no longer; a node that stops answers.
+    // A disconnect ends the wait, `CLIENT PAUSE` does not affect it, and a node that stops replies
+    // to it.
     let mut gone = connect();
     waiting(&mut gone, &mut other, "WAIT 1 0");
     drop(gone);

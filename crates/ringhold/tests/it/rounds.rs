@@ -1,4 +1,5 @@
-//! `RENAME`, `COPY`, `MSETNX` and `WATCH` on keys of several nodes.
+//! Tests multi-step commands (`RENAME`, `COPY`, `MSETNX` and `WATCH`) whose keys are on different
+//! nodes.
 
 use std::sync::Barrier;
 use std::time::Instant;
@@ -9,7 +10,7 @@ use crate::cluster::{await_all, replicated};
 use crate::routing::{http, resp, trio, with_lost_slots};
 use crate::{Client, DEADLINE, send};
 
-/// Keys of different slots that `node` is the primary of.
+/// Returns `N` keys, in different slots, whose primary is `node`.
 pub(crate) fn keys_of<const N: usize>(node: &Node) -> [String; N] {
     let mut client = Client::connect(&node.resp_cluster()[0]);
     let mut keys = (0..1000).map(|number| format!("k{number}")).filter(|key| {
@@ -19,7 +20,8 @@ pub(crate) fn keys_of<const N: usize>(node: &Node) -> [String; N] {
     std::array::from_fn(|_| keys.next().expect("each node has some of a thousand keys"))
 }
 
-/// Sends commands together, and expects these lines.
+/// Pipelines `commands` and asserts that the reply consists of `lines`. Both lists are separated by
+/// `; `.
 #[track_caller]
 pub(crate) fn check(client: &mut Client, commands: &str, lines: &str) {
     client.send(format!("{}\r\n", commands.replace("; ", "\r\n")));
@@ -28,7 +30,8 @@ pub(crate) fn check(client: &mut Client, commands: &str, lines: &str) {
     }
 }
 
-/// What clients of all nodes come to at the same time; each is given its number.
+/// Runs `act` concurrently with one client per node, passing the node's index, and returns the
+/// results.
 fn race<R: Send>(nodes: &[Node; 3], act: impl Fn(usize, &mut Client) -> R + Sync) -> [R; 3] {
     let (act, start) = (&act, &Barrier::new(3));
     std::thread::scope(|scope| {
@@ -160,7 +163,7 @@ fn a_transaction_aborts_when_the_primary_of_a_watched_key_has_died() {
     check(&mut resp(&third), &format!("SET {key} 1"), "+OK");
     third.abandon();
     await_all(&[&first, &second], "two copies on two nodes", |seen| replicated(seen, 2));
-    // The new primary has a row for the key too, with stamps of its own.
+    // The new primary also gets a watch entry for the key, with its own stamps.
     let other = &mut resp(&first);
     check(other, &format!("WATCH {key}"), "+OK");
     for client in &mut clients {
@@ -219,7 +222,7 @@ fn an_mset_without_its_last_value_writes_nothing() {
     nodes.into_iter().for_each(Node::stop);
 }
 
-/// Asks until a command is answered with this line.
+/// Repeats a command until its reply is `expected`.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
 fn await_line(client: &mut Client, command: &str, expected: &str) {
@@ -234,7 +237,8 @@ fn await_line(client: &mut Client, command: &str, expected: &str) {
     }
 }
 
-/// Sends a command, and returns once it has begun: a socket that is closed with unread bytes is reset.
+/// Sends commands, waits until they have started, and resets the connection by closing the socket
+/// with unread data.
 fn send_and_reset(mut client: Client, commands: &str) {
     client.send(format!("PING\r\n{}\r\n", commands.replace("; ", "\r\n")));
     assert_eq!(client.stream.peek(&mut [0]).expect("the node answers"), 1);

@@ -1,4 +1,4 @@
-//! Every node of a cluster serves every key, whoever has it and whoever dies.
+//! Tests that every node serves every key, wherever the key is stored and after node failures.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use ringhold::{ClusterSnapshot, Node, Notice};
 use crate::cluster::{await_all, named, replicated, start};
 use crate::{Client, DEADLINE, send};
 
-/// Three nodes with two copies of each slot.
+/// Starts a three-node cluster with two replicas of each slot.
 pub(crate) fn trio() -> [Node; 3] {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
@@ -38,7 +38,7 @@ fn what_is_written_through_one_node_is_read_through_another() {
         assert_eq!(send(&mut c, &format!("PUT /v1/keys/k{number}"), "", "new").0, 204);
         a.check(&format!("GET k{number}\r\n"), "$3\r\nnew\r\n");
     }
-    // Replies leave in the order of their requests, whoever answers them.
+    // Replies are sent in request order, whichever node executes the request.
     let (requests, replies): (String, String) = (0..200)
         .map(|n| (format!("SET p{n} {n:03}\r\nGET p{n}\r\n"), format!("+OK\r\n$3\r\n{n:03}\r\n")))
         .unzip();
@@ -63,7 +63,8 @@ fn a_large_value_reaches_the_node_that_its_key_lives_on() {
         clients[0].send(&value);
         clients[0].check("\r\n", "+OK\r\n");
         assert_eq!(send(&mut web, &format!("PUT /v1/keys/w{number}"), "", &value).0, 201);
-        // By the control plane, which is not told its length beforehand; then more of the same.
+        // Chunked uploads go through the control plane, which does not know their length in
+        // advance. Write half of the value and append the other half.
         let (half, len) = (&value[..value.len() / 2], value.len() / 2);
         for line in [format!("PUT /v1/keys/c{number}"), format!("POST /v1/keys/c{number}:append")] {
             let mut chunked = http(&nodes[0]);
@@ -79,7 +80,7 @@ fn a_large_value_reaches_the_node_that_its_key_lives_on() {
             }
         }
     }
-    // One that is too long is refused wherever its key lives.
+    // An oversized value is rejected whichever node owns its key.
     let too_long = "v".repeat(9 << 20);
     for number in 0..4 {
         clients[0].send(format!("*3\r\n$3\r\nSET\r\n$2\r\nk{number}\r\n${}\r\n", 9 << 20));
@@ -187,7 +188,7 @@ fn what_a_connection_sends_together_is_done_in_its_order() {
         let expected: String = requests.iter().map(|(_, reply)| line(reply)).collect();
         client.check(&sent, &expected);
     }
-    // What the control plane answers waits for the answers before it.
+    // A control plane response waits for the responses to earlier requests.
     for n in 0..10 {
         let mut client = http(&nodes[0]);
         let put = "HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv";
@@ -208,7 +209,7 @@ fn a_namespace_that_one_node_makes_is_on_all() {
     let mut clients = nodes.each_ref().map(http);
     assert_eq!(send(&mut clients[0], "PUT /v1/ns/x", "", r#"{"default_ttl":"1h"}"#).0, 201);
     assert_eq!(send(&mut clients[1], "PUT /v1/ns/y", "", "").0, 201);
-    // The others know it a moment later.
+    // The other nodes learn of the namespace slightly later.
     let idx = nodes[1].cluster().idx;
     await_all(&nodes.each_ref(), "the newest map", |seen| seen.idx >= idx);
     for number in 0..20 {
@@ -270,8 +271,8 @@ fn a_write_needs_as_many_copies_as_the_cluster_was_told() {
     first.stop();
 }
 
-/// Counts a key up through a node until `is_over`; what was last acknowledged. A command whose outcome is unknown, or that
-/// was refused, is not counted.
+/// Writes increasing numbers to `key` through `node` until `is_over` is set, and returns the last
+/// acknowledged one. Rejected and in-doubt writes do not count.
 fn count_up(node: &Node, key: &str, is_over: &AtomicBool) -> u64 {
     let mut client = resp(node);
     let (mut acknowledged, mut next) = (0, 0);
@@ -328,7 +329,8 @@ fn a_fill_lease_outlives_the_node_that_gave_it() {
         let (status, head, _) = send(&mut clients[(number + 1) % 2], &line, "", "");
         assert_eq!(status, 202, "one fills, whoever is asked: {head}");
         if number % 3 == 0 {
-            // What is missing is deleted: who fills has read something older.
+            // Deleting the missing key invalidates the lease, because the holder may have loaded an
+            // outdated value.
             let line = format!("DELETE /v1/keys/k{number}");
             assert_eq!(send(&mut clients[0], &line, "", "").0, 204);
         }
@@ -351,7 +353,7 @@ fn a_fill_lease_outlives_the_node_that_gave_it() {
 fn clients_of_redis_cluster_are_told_where_keys_are() {
     let nodes = trio();
     let mut clients = nodes.each_ref().map(|node| Client::connect(&node.resp_cluster()[0]));
-    // The node that has the slot answers, the others say who does.
+    // The slot's primary executes the command. The other nodes redirect to it.
     clients[0].check("CLUSTER KEYSLOT {user}.name\r\n", ":5474\r\n");
     let answers = clients.each_mut().map(|client| {
         client.send("SET {user}.name x\r\n");
@@ -376,7 +378,7 @@ fn clients_of_redis_cluster_are_told_where_keys_are() {
     nodes.into_iter().for_each(Node::stop);
 }
 
-/// Asks for `key` until the answer begins with `expected`.
+/// Repeats `GET key` until the reply starts with `expected`.
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
 fn await_answer(client: &mut Client, key: &str, expected: &str) {
@@ -392,7 +394,7 @@ fn await_answer(client: &mut Client, key: &str, expected: &str) {
     }
 }
 
-/// A key that the client's node answers for, and one of another node; neither is there.
+/// Returns two absent keys: one that the client's node owns and one that another node owns.
 fn own_and_others(client: &mut Client) -> [String; 2] {
     let mut key_of = |is_own: bool| {
         let mut keys = (0..100).map(|number| format!("k{number}"));
@@ -444,7 +446,7 @@ fn clients_are_told_when_nobody_decides() {
     client.send("CLUSTER INFO\r\n");
     assert!(client.bulk().starts_with("cluster_state:ok"));
     let [own, others] = own_and_others(&mut client);
-    // Of two the older one decides.
+    // In a two-node cluster the older node is the sole voter.
     first.abandon();
     for key in [&own, &others] {
         await_answer(&mut client, key, "-CLUSTERDOWN The cluster is down");
@@ -461,7 +463,8 @@ fn clients_are_told_when_nobody_decides() {
     second.stop();
 }
 
-/// What is left of two nodes with one copy of each slot; a key that it has, and one that nobody has.
+/// Starts two nodes with one replica per slot and kills the second. Returns the survivor, a key
+/// that it owns, and a key whose slot is lost.
 pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
@@ -476,7 +479,8 @@ pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
     let mut client = Client::connect(&first.resp_cluster()[0]);
     let [own, lost] = own_and_others(&mut client);
     second.abandon();
-    // Until the end of its connections is noticed, a write that is sent there is in doubt.
+    // Until the survivor notices the closed connections, a write forwarded to the dead node is in
+    // doubt.
     await_answer(&mut resp(&first), &lost, "-TRYAGAIN");
     (first, [own, lost])
 }

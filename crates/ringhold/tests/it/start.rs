@@ -1,4 +1,4 @@
-//! Starting and stopping.
+//! Tests node startup and shutdown.
 
 use std::io::ErrorKind;
 use std::net::TcpStream;
@@ -70,13 +70,13 @@ fn a_node_that_stops_refuses_new_connections() {
     let node = start();
     let address = crate::tcp(&node.resp()[0]);
     let mut client = Client::connect(&node.resp()[0]);
-    // Half a request keeps the node.
+    // A partial request keeps the draining node running.
     client.check("PING\r\nPI", "+PONG\r\n");
     node.drain();
     let refused =
         (0..100_000).find_map(|_| TcpStream::connect_timeout(&address, crate::DEADLINE).err());
     let kind = refused.expect("it does not listen for ever").kind();
-    // Who comes in the very moment is reset.
+    // A connection that races with the listener's close is reset instead of refused.
     assert!(matches!(kind, ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset), "{kind}");
     client.check("NG\r\n", "+PONG\r\n");
     node.stop();

@@ -1,4 +1,5 @@
-//! Nodes that speak different versions of the protocol between nodes do not talk, and both say why.
+//! Tests that nodes with different peer protocol versions reject each other, and that both sides
+//! report the mismatch.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -13,14 +14,14 @@ use crate::{DEADLINE, start as start_alone};
 
 const OTHER: u8 = PEER_VERSION + 1;
 
-/// One end of a connection between nodes.
+/// The test's end of a peer connection.
 struct Peer {
     stream: TcpStream,
     input: Vec<u8>,
 }
 
 impl Peer {
-    /// Does its part of the proof.
+    /// Performs this side of the secret handshake.
     fn prove(stream: TcpStream, mut handshake: Handshake) -> Self {
         stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
         let mut peer = Self { stream, input: Vec::new() };
@@ -59,7 +60,8 @@ impl Peer {
     }
 }
 
-/// A node of another version at this address, which refuses everybody.
+/// Starts a mock node on `address` that rejects every peer with a version mismatch. Returns the
+/// bound address.
 fn listen_as_other(address: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind(address).expect("the port is free");
     let address = listener.local_addr().expect("it listens");
