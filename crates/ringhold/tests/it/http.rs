@@ -94,7 +94,7 @@ fn a_large_value_comes_back_byte_for_byte() {
     client.send(&value);
     assert!(client.answer().0.starts_with("HTTP/1.1 201 "));
     client.send("GET /v1/keys/big HTTP/1.1\r\nHost: localhost\r\n\r\n");
-    assert!(client.answer().1 == value, "the same bytes");
+    assert!(client.answer().1 == value, "the value is unchanged");
     let mut resp = Client::connect(&node.resp()[0]);
     resp.check("STRLEN big\r\n", ":3000001\r\n");
     client
@@ -298,7 +298,7 @@ fn a_large_value_under_a_long_key_arrives_whole() {
     assert!(client.answer().0.starts_with("HTTP/1.1 201"));
     let (status, body, _) = ask(&mut client, &format!("GET /v1/keys/{key}"), "", "");
     assert_eq!(status, 200);
-    assert!(body == value, "byte for byte");
+    assert!(body == value, "the value is unchanged");
     node.stop();
 }
 
@@ -405,7 +405,7 @@ fn an_answer_to_what_is_not_read_arrives() {
     client.send(head);
     let part = [b'v'; 65_536];
     let taken = (0..1_000).take_while(|_| client.stream.write_all(&part).is_ok()).count();
-    assert!(taken < 1_000, "{taken} parts were taken");
+    assert!(taken < 1_000, "the node accepted {taken} chunks");
     node.stop();
 }
 
@@ -501,14 +501,14 @@ fn a_time_to_live_is_the_querys_or_the_fields_and_goes_with_the_value() {
     };
     let near = |age: Option<u64>, ttl: u64| age.is_some_and(|age| (ttl - 5..=ttl).contains(&age));
     assert!(near(age("PUT /v1/keys/k", "Ringhold-TTL: 100\r\n").0, 100));
-    assert!(near(age("PUT /v1/keys/k?ttl=50s", "Ringhold-TTL: 100\r\n").0, 50), "the query wins");
+    assert!(near(age("PUT /v1/keys/k?ttl=50s", "Ringhold-TTL: 100\r\n").0, 50), "the query parameter overrides the header");
     let cached = "Cache-Control: max-age=100\r\n";
-    assert_eq!(age("PUT /v1/keys/k", cached).0, None, "what a cache is told is no time to live");
+    assert_eq!(age("PUT /v1/keys/k", cached).0, None, "Cache-Control does not set a TTL");
     assert!(near(age("PUT /v1/keys/k?ttl=90s", "").0, 90));
-    assert_eq!(age("PUT /v1/keys/k", "").0, None, "a value without one takes it away");
+    assert_eq!(age("PUT /v1/keys/k", "").0, None, "a write without a TTL clears the old one");
     // `ttl` and `initial` apply only when the counter is created.
     let (ttl, value, _, _) = age("POST /v1/keys/k:incr?ttl=80s&initial=100", "");
-    assert_eq!((ttl, value.as_str()), (None, "8"), "it was there");
+    assert_eq!((ttl, value.as_str()), (None, "8"), "the counter already existed");
     node.stop();
 }
 
@@ -541,7 +541,7 @@ fn a_counter_has_the_end_and_the_beginning_it_was_made_with() {
 fn a_value_does_not_grow_over_the_limit() {
     let mut small = crate::settings();
     small.value_len_max = Some(1 << 20);
-    let node = Node::start(&small).expect("it starts");
+    let node = Node::start(&small).expect("the node starts");
     let mut client = Client::connect(&node.http()[0]);
     assert_eq!(ask(&mut client, "PUT /v1/keys/k", "", &"x".repeat(1_000_000)).0, 201);
     for verb in ["append", "prepend"] {
@@ -572,7 +572,7 @@ fn who_never_reads_its_answers_does_not_hinder_others() {
         deaf.send(asked);
         deaf.stream
             .set_write_timeout(Some(std::time::Duration::from_millis(300)))
-            .expect("a time-out can be set");
+            .expect("the timeout is set");
         // The node stops reading while its responses go unread, so the socket buffer fills up.
         while deaf.stream.write_all(gets.as_bytes()).is_ok() {}
     }
@@ -593,7 +593,7 @@ fn who_never_reads_its_answers_does_not_hinder_others() {
 fn who_sends_too_slowly_is_told_so() {
     let mut impatient = crate::settings();
     impatient.idle_timeout = std::time::Duration::from_millis(50);
-    let node = Node::start(&impatient).expect("it starts");
+    let node = Node::start(&impatient).expect("the node starts");
     let put = "PUT /v1/keys/k HTTP/1.1\r\nHost: localhost\r\nContent-Length";
     for half in [
         "GET /v1/keys/k HT".to_owned(),
@@ -684,7 +684,7 @@ fn a_long_path_is_judged_alike_on_every_connection() {
         assert_eq!(answers[0], answers[1], "{target:.20}, {}", target.len());
         assert_eq!(answers[0].0, expected, "{target:.20}, {}", target.len());
         if expected != 414 {
-            assert_eq!(ask(&mut handed_over, "GET /livez", "", "").0, 200, "it goes on");
+            assert_eq!(ask(&mut handed_over, "GET /livez", "", "").0, 200, "the connection stays usable");
         }
     }
     node.stop();

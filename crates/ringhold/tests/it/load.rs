@@ -26,13 +26,13 @@ fn stats(client: &mut Client, key: &str) -> [i64; 4] {
 
 /// Calls the closure until it returns `Some`, and panics on timeout.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
+#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 fn until<T>(mut ask: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     loop {
         match ask() {
             Some(answer) => return answer,
-            None => assert!(start.elapsed() < DEADLINE, "it is told in time"),
+            None => assert!(start.elapsed() < DEADLINE, "timed out waiting for the condition"),
         }
     }
 }
@@ -54,7 +54,7 @@ fn a_command_that_costs_twice_as_much_is_seen_to() {
     for (key, count) in words {
         let len = rounds * (8 + 2 * i64::try_from(count).expect("few"));
         let told = until(|| Some(stats(&mut client, key)).filter(|stats| stats[2] >= len));
-        assert_eq!([told[0], told[3]], [0, rounds * 4], "no key, and short answers");
+        assert_eq!([told[0], told[3]], [0, rounds * 4], "the slot has no keys and each reply has 4 bytes");
     }
     // CPU time stolen by other virtual machines is charged to the thread. Repeat until that
     // averages out.
@@ -84,7 +84,7 @@ fn the_keys_that_are_asked_for_most_are_told() {
     let keys = until(|| {
         let (status, _, body) = send(&mut http, "GET /v1/hotkeys?limit=3", "", "");
         assert_eq!(status, 200, "{body}");
-        let keys: Value = serde_json::from_str(&body).expect("it is JSON");
+        let keys: Value = serde_json::from_str(&body).expect("the body is JSON");
         let is_hot = keys["requests"][0]["key_b64"] == "aG90/w==";
         (is_hot && keys["bytes"][0]["key"] == "big").then_some(keys)
     });
@@ -109,7 +109,7 @@ fn reply(client: &mut Client) -> Value {
 
 /// Returns the field `name` of the first node in a `HOTKEYS GET` reply.
 fn tracked(told: &Value, name: &str) -> Value {
-    let fields = told[0].as_array().expect("a map of each node");
+    let fields = told[0].as_array().expect("the reply has a map for each node");
     let at = fields.iter().step_by(2).position(|field| field == name);
     at.map_or(Value::Null, |at| fields[2 * at + 1].clone())
 }
@@ -122,7 +122,7 @@ fn a_session_tells_which_keys_took_most() {
         client.send(format!("{request}\r\n"));
         reply(&mut client)
     };
-    assert_eq!(ask("HOTKEYS GET"), Value::Null, "there is none yet");
+    assert_eq!(ask("HOTKEYS GET"), Value::Null, "no session has started");
     assert_eq!(ask("HOTKEYS STOP"), Value::Null);
     for wrong in [
         "COUNT 3",
@@ -205,7 +205,7 @@ fn every_node_tells_the_load_of_all() {
     let load = until(|| {
         let (status, _, body) = send(&mut http, "GET /v1/cluster/load?slots=30", "", "");
         assert_eq!(status, 200, "{body}");
-        let load: Value = serde_json::from_str(&body).expect("it is JSON");
+        let load: Value = serde_json::from_str(&body).expect("the body is JSON");
         let rates = load["nodes"].as_array()?;
         let is_told = |node: &Value| {
             node["writes_per_s"].as_f64() > Some(0.0) && node["cpu"].as_f64() > Some(0.0)
@@ -214,10 +214,10 @@ fn every_node_tells_the_load_of_all() {
     });
     let of = |name: &str| {
         let mut nodes = load["nodes"].as_array().expect("a list").iter();
-        nodes.find(|node| node["name"] == name).expect("each tells its own")
+        nodes.find(|node| node["name"] == name).expect("every node reports its load")
     };
     let elsewhere = |name: &str| of(name)["elsewhere_per_s"].as_f64();
-    assert!(elsewhere("a") > elsewhere("b"), "clients were with it alone: {load}");
+    assert!(elsewhere("a") > elsewhere("b"), "only node a had clients: {load}");
     let slots = load["slots"].as_array().expect("a list");
     assert!(!slots.is_empty() && load["imbalance"].as_f64() >= Some(1.0), "{load}");
     assert_eq!(send(&mut http, "GET /v1/cluster/load?slots=x", "", "").0, 400);
@@ -227,7 +227,7 @@ fn every_node_tells_the_load_of_all() {
     second.abandon();
     let (status, _, body) = send(&mut http, "GET /v1/cluster/load", "", "");
     assert_eq!(status, 200, "{body}");
-    let load: Value = serde_json::from_str(&body).expect("it is JSON");
+    let load: Value = serde_json::from_str(&body).expect("the body is JSON");
     assert_eq!((&load["nodes"][0]["name"], &load["untold"]), (&json!("c"), &json!(["a", "b"])));
     third.stop();
 }
@@ -236,7 +236,7 @@ fn every_node_tells_the_load_of_all() {
 fn counter(client: &mut Client, name: &str) -> u64 {
     let text = send(client, "GET /metrics", "", "").2;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("no {name}"))
+    line.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("missing metric {name}"))
 }
 
 /// Starts three nodes that lease keys read at least 50 times per second, and connects an HTTP

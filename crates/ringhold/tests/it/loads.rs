@@ -39,7 +39,7 @@ fn one_of_many_callers_of_many_clients_loads_and_all_have_the_value() {
                 tokio::spawn(async move { client.get_or_load(key, load).await })
             });
             for call in calls.collect::<Vec<_>>() {
-                let value = call.await.expect("it does not panic").expect("it is loaded");
+                let value = call.await.expect("the task does not panic").expect("the value is loaded");
                 assert_eq!(text(value).as_deref(), Some("loaded"));
             }
             assert_eq!(loads.load(Ordering::Relaxed), 1, "round {round}");
@@ -61,7 +61,7 @@ fn a_load_that_fails_fails_for_all_who_waited_and_others_try_at_once() {
             let load = || async move {
                 tell.notify_one();
                 wait.notified().await;
-                Err::<Option<&str>, _>("no origin".to_owned())
+                Err::<Option<&str>, _>("origin unavailable".to_owned())
             };
             failing.get_or_load("k", load).within(DEADLINE * 3).await
         });
@@ -72,14 +72,14 @@ fn a_load_that_fails_fails_for_all_who_waited_and_others_try_at_once() {
         });
         // Give both callers time to look up the key before the loader fails.
         for _ in 0..100 {
-            assert_eq!(one.get("k").await.expect("it is read"), None);
+            assert_eq!(one.get("k").await.expect("the read succeeds"), None);
         }
         go_on.notify_one();
         for call in [failed, same] {
-            let error = call.await.expect("it does not panic").expect_err("it failed");
-            assert!(matches!(&error, LoadError::Load(why) if **why == "no origin"), "{error}");
+            let error = call.await.expect("the task does not panic").expect_err("the loader fails");
+            assert!(matches!(&error, LoadError::Load(why) if **why == "origin unavailable"), "{error}");
         }
-        let value = stranger.await.expect("it does not panic").expect("it is loaded");
+        let value = stranger.await.expect("the task does not panic").expect("the value is loaded");
         assert_eq!((text(value).as_deref(), loads.load(Ordering::Relaxed)), (Some("loaded"), 1));
         // A loader that panics also lets the next caller load. The panic propagates to its own
         // caller.
@@ -87,7 +87,7 @@ fn a_load_that_fails_fails_for_all_who_waited_and_others_try_at_once() {
         let load = || async { panic!("broken") as Loaded };
         let call = tokio::spawn(async move { panicking.get_or_load("p", load).await });
         assert!(call.await.is_err_and(|error| error.is_panic()));
-        let value = one.get_or_load("p", counted(&loads)).await.expect("it is loaded");
+        let value = one.get_or_load("p", counted(&loads)).await.expect("the value is loaded");
         assert_eq!(text(value).as_deref(), Some("loaded"));
     });
     node.stop();
@@ -115,7 +115,7 @@ fn a_load_that_takes_too_long_is_not_the_only_one() {
             tokio::spawn(async move { client.get_or_load("k", load).within(within).await })
         });
         for call in calls {
-            let value = call.await.expect("it does not panic").expect("it is loaded");
+            let value = call.await.expect("the task does not panic").expect("the value is loaded");
             assert_eq!(text(value).as_deref(), Some("loaded"));
         }
         assert_eq!(loads.load(Ordering::Relaxed), 1);
@@ -140,17 +140,17 @@ fn what_was_deleted_while_it_was_loaded_is_not_for_those_who_come_later() {
             early.get_or_load("k", load).await
         });
         began.notified().await;
-        client.delete("k").await.expect("it is deleted");
+        client.delete("k").await.expect("the delete succeeds");
         let (loads, later) = (Arc::new(AtomicUsize::new(0)), client.clone());
         let load = counted(&loads);
         let new = tokio::spawn(async move { later.get_or_load("k", load).await });
         for _ in 0..100 {
-            assert_eq!(client.get("k").await.expect("it is read"), None);
+            assert_eq!(client.get("k").await.expect("the read succeeds"), None);
         }
         go_on.notify_one();
         let [old, new] = [old.await, new.await].map(|it| it.expect("no panic").expect("a value"));
         assert_eq!((text(old).as_deref(), text(new).as_deref()), (Some("old"), Some("loaded")));
-        assert_eq!(text(client.get("k").await.expect("it is read")).as_deref(), Some("loaded"));
+        assert_eq!(text(client.get("k").await.expect("the read succeeds")).as_deref(), Some("loaded"));
     });
     node.stop();
 }
@@ -162,17 +162,17 @@ fn without_a_cache_values_are_loaded_and_what_cannot_be_stored_is_told_or_return
         let within = Duration::from_secs(2);
         let address = node.http()[0].to_string();
         let client =
-            Client::builder().timeout(within).connect([address]).await.expect("it is there");
+            Client::builder().timeout(within).connect([address]).await.expect("the client connects");
         let loads = Arc::new(AtomicUsize::new(0));
         let wrong = client.get_or_load("k", counted(&loads)).stale_for(DEADLINE).await;
         assert!(matches!(&wrong, Err(LoadError::Cache(_))), "{wrong:?}");
         for _ in 0..2 {
             let large = || async { Ok::<_, String>(Some(vec![b'x'; 9 << 20])) };
-            let value = client.get_or_load("large", large).await.expect("it is returned");
+            let value = client.get_or_load("large", large).await.expect("the value is returned");
             assert_eq!(value.map(|value| value.len()), Some(9 << 20));
         }
         node.stop();
-        let value = client.get_or_load("k", counted(&loads)).await.expect("it is loaded");
+        let value = client.get_or_load("k", counted(&loads)).await.expect("the value is loaded");
         assert_eq!(text(value).as_deref(), Some("loaded"));
     });
 }
@@ -197,7 +197,7 @@ fn a_load_goes_on_when_its_caller_is_gone() {
         assert!(call.await.is_err_and(|error| error.is_cancelled()));
         go_on.notify_one();
         let loads = Arc::new(AtomicUsize::new(0));
-        let value = client.get_or_load("k", counted(&loads)).await.expect("it was loaded");
+        let value = client.get_or_load("k", counted(&loads)).await.expect("the first load completes");
         assert_eq!((text(value).as_deref(), loads.load(Ordering::Relaxed)), (Some("late"), 0));
     });
     node.stop();
@@ -208,7 +208,7 @@ async fn value_of(
     load: impl FnOnce() -> std::future::Ready<Loaded> + Send + 'static,
 ) -> Option<String> {
     let call = client.get_or_load("k", load).ttl(Duration::from_millis(20)).stale_for(DEADLINE);
-    text(call.await.expect("there is one"))
+    text(call.await.expect("a value is returned"))
 }
 
 #[test]
@@ -218,7 +218,7 @@ fn nobody_waits_while_a_stale_value_is_renewed() {
         let client = connect(std::slice::from_ref(&node)).await;
         let loads = Arc::new(AtomicUsize::new(0));
         assert_eq!(value_of(&client, counted(&loads)).await.as_deref(), Some("loaded"));
-        while !client.entry("k").await.expect("it is read").expect("it is kept").is_stale {}
+        while !client.entry("k").await.expect("the read succeeds").expect("the stale entry is retained").is_stale {}
         // This refresh never finishes, so every caller reads the stale value.
         let began = Arc::new(Notify::new());
         let tell = Arc::clone(&began);
@@ -226,7 +226,7 @@ fn nobody_waits_while_a_stale_value_is_renewed() {
             tell.notify_one();
             std::future::pending::<Loaded>().await
         });
-        assert_eq!(text(call.await.expect("it is stale")).as_deref(), Some("loaded"));
+        assert_eq!(text(call.await.expect("the stale value is returned")).as_deref(), Some("loaded"));
         began.notified().await;
         for _ in 0..100 {
             assert_eq!(value_of(&client, counted(&loads)).await.as_deref(), Some("loaded"));
@@ -244,7 +244,7 @@ fn a_value_is_renewed_before_its_time_is_over_and_read_meanwhile() {
         let client = connect(std::slice::from_ref(&node)).await;
         let loads = Arc::new(AtomicUsize::new(0));
         let began = Arc::new(Notify::new());
-        client.set("k", "old").ttl(HOUR).await.expect("it is stored");
+        client.set("k", "old").ttl(HOUR).await.expect("the write succeeds");
         let read = |takes: Duration| {
             let (tell, loads) = (Arc::clone(&began), Arc::clone(&loads));
             let load = move || async move {
@@ -255,14 +255,14 @@ fn a_value_is_renewed_before_its_time_is_over_and_read_meanwhile() {
             client.get_or_load("k", load).ttl(HOUR).early(takes)
         };
         for _ in 0..100 {
-            let value = read(Duration::from_secs(1)).await.expect("it is there");
+            let value = read(Duration::from_secs(1)).await.expect("the cached value is returned");
             assert_eq!(text(value).as_deref(), Some("old"));
         }
-        assert_eq!(loads.load(Ordering::Relaxed), 0, "an hour is long before its end");
+        assert_eq!(loads.load(Ordering::Relaxed), 0, "no refresh starts an hour before expiry");
         // About four in five callers draw an early-refresh window longer than the one-hour TTL, but
         // only one of them loads.
         for _ in 0..100 {
-            let value = read(5 * HOUR).await.expect("it is there");
+            let value = read(5 * HOUR).await.expect("the cached value is returned");
             assert_eq!(text(value).as_deref(), Some("old"));
         }
         began.notified().await;
@@ -285,17 +285,17 @@ fn that_there_is_no_value_is_remembered_when_that_is_wanted() {
             }
         };
         for expected in 1..=2 {
-            assert_eq!(client.get_or_load("k", absent()).await.expect("it is known"), None);
+            assert_eq!(client.get_or_load("k", absent()).await.expect("the miss is returned"), None);
             assert_eq!(loads.load(Ordering::Relaxed), expected);
         }
         for _ in 0..3 {
             let call = client.get_or_load("k", absent()).absent_for(DEADLINE);
-            assert_eq!(call.await.expect("it is known"), None);
-            assert_eq!(client.get("k").await.expect("it is read"), None);
+            assert_eq!(call.await.expect("the miss is returned"), None);
+            assert_eq!(client.get("k").await.expect("the read succeeds"), None);
         }
         assert_eq!(loads.load(Ordering::Relaxed), 3);
-        client.set("k", "").await.expect("it is stored");
-        assert_eq!(client.get("k").await.expect("it is read").as_deref(), Some(&b""[..]));
+        client.set("k", "").await.expect("the write succeeds");
+        assert_eq!(client.get("k").await.expect("the read succeeds").as_deref(), Some(&b""[..]));
     });
     node.stop();
 }

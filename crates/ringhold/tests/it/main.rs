@@ -44,7 +44,7 @@ fn settings() -> Settings {
 }
 
 fn start() -> Node {
-    Node::start(&settings()).expect("it starts")
+    Node::start(&settings()).expect("the node starts")
 }
 
 /// Starts a node with the password `secret`. `name` must be unique across tests, because it names
@@ -55,17 +55,17 @@ fn with_password(name: &str) -> Node {
 
 fn start_with_password(mut settings: Settings, name: &str) -> Node {
     let file = std::env::temp_dir().join(format!("ringhold-{name}-{}", std::process::id()));
-    std::fs::write(&file, "secret\n").expect("a file can be written");
+    std::fs::write(&file, "secret\n").expect("the password file is written");
     settings.password_file = Some(file.clone());
-    let node = Node::start(&settings).expect("it starts");
-    std::fs::remove_file(file).expect("it was there");
+    let node = Node::start(&settings).expect("the node starts");
+    std::fs::remove_file(file).expect("the password file is removed");
     node
 }
 
 fn tcp(address: &ListenAddress) -> SocketAddr {
     match address {
         ListenAddress::Tcp(address) => *address,
-        ListenAddress::Unix(path) => panic!("{} is no TCP address", path.display()),
+        ListenAddress::Unix(path) => panic!("{} is not a TCP address", path.display()),
     }
 }
 
@@ -76,15 +76,15 @@ struct Client {
 
 impl Client {
     fn connect(address: &ListenAddress) -> Self {
-        let stream = TcpStream::connect(tcp(address)).expect("it listens");
-        stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
-        stream.set_write_timeout(Some(DEADLINE)).expect("a time-out can be set");
-        stream.set_nodelay(true).expect("it is a TCP socket");
+        let stream = TcpStream::connect(tcp(address)).expect("the node is listening");
+        stream.set_read_timeout(Some(DEADLINE)).expect("the timeout is set");
+        stream.set_write_timeout(Some(DEADLINE)).expect("the timeout is set");
+        stream.set_nodelay(true).expect("TCP_NODELAY is set");
         Self { stream }
     }
 
     fn send(&mut self, bytes: impl AsRef<[u8]>) {
-        self.stream.write_all(bytes.as_ref()).expect("the node reads");
+        self.stream.write_all(bytes.as_ref()).expect("the write succeeds");
     }
 
     /// Reads `expected.len()` bytes and asserts that they equal `expected`.
@@ -92,7 +92,7 @@ impl Client {
     fn expect(&mut self, expected: impl AsRef<[u8]>) {
         let expected = expected.as_ref();
         let mut read = vec![0; expected.len()];
-        self.stream.read_exact(&mut read).expect("the node answers");
+        self.stream.read_exact(&mut read).expect("the node replies");
         assert_eq!(String::from_utf8_lossy(&read), String::from_utf8_lossy(expected));
     }
 
@@ -109,7 +109,7 @@ impl Client {
         let mut line = Vec::new();
         while !line.ends_with(b"\r\n") {
             let mut byte = [0];
-            self.stream.read_exact(&mut byte).expect("the node answers");
+            self.stream.read_exact(&mut byte).expect("the node replies");
             line.extend(byte);
         }
         String::from_utf8_lossy(&line[..line.len() - 2]).into_owned()
@@ -121,7 +121,7 @@ impl Client {
         let head = self.line();
         let len: usize = head.strip_prefix('$').expect("a bulk string").parse().expect("a length");
         let mut bytes = vec![0; len + 2];
-        self.stream.read_exact(&mut bytes).expect("the node answers");
+        self.stream.read_exact(&mut bytes).expect("the node replies");
         String::from_utf8_lossy(&bytes[..len]).into_owned()
     }
 
@@ -138,7 +138,7 @@ impl Client {
     fn rss(&mut self) -> u64 {
         let info = self.info();
         let rss = info.lines().find_map(|line| line.strip_prefix("used_memory_rss:"));
-        rss.expect("it is there").trim().parse().expect("a number")
+        rss.expect("INFO has used_memory_rss").trim().parse().expect("a number")
     }
 
     /// Polls `INFO` until the reply contains `line`.
@@ -152,7 +152,7 @@ impl Client {
     #[track_caller]
     fn rest(&mut self) -> String {
         let mut rest = Vec::new();
-        self.stream.read_to_end(&mut rest).expect("the node closes");
+        self.stream.read_to_end(&mut rest).expect("the node closes the connection");
         String::from_utf8_lossy(&rest).into_owned()
     }
 
@@ -162,10 +162,10 @@ impl Client {
         let mut head = Vec::new();
         while !head.ends_with(b"\r\n\r\n") {
             let mut byte = [0];
-            self.stream.read_exact(&mut byte).expect("the node answers");
+            self.stream.read_exact(&mut byte).expect("the node responds");
             head.push(byte[0]);
         }
-        String::from_utf8(head).expect("heads are text")
+        String::from_utf8(head).expect("the head is UTF-8")
     }
 
     /// Reads one HTTP response and returns its head and its body of `Content-Length` bytes.

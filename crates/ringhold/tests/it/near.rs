@@ -20,11 +20,11 @@ const MAX_STALENESS: Duration = Duration::from_millis(50);
 async fn connect_near(transport: Transport, nodes: &[Node]) -> Client {
     let addresses = nodes.iter().map(|node| node.http()[0].to_string());
     let builder = Client::builder().near("near:", MAX_STALENESS).transport(transport);
-    builder.connect(addresses).await.expect("they are there")
+    builder.connect(addresses).await.expect("the client connects")
 }
 
 async fn number(client: &Client, key: &str) -> usize {
-    let value = client.get(key).await.expect("a read is answered");
+    let value = client.get(key).await.expect("the read succeeds");
     text(value).map_or(0, |text| text.parse().expect("a number"))
 }
 
@@ -43,9 +43,9 @@ fn count_and_read(transport: Transport) {
         let addresses: Vec<_> = nodes.iter().map(|node| node.http()[0].to_string()).collect();
         let reader = scope.spawn(move || {
             run(async {
-                let writer = Client::connect(addresses.clone()).await.expect("they are there");
+                let writer = Client::connect(addresses.clone()).await.expect("the client connects");
                 let builder = Client::builder().near("near:", MAX_STALENESS).transport(transport);
-                let reader = builder.connect(addresses).await.expect("they are there");
+                let reader = builder.connect(addresses).await.expect("the client connects");
                 // The time at which each counter value was acknowledged or first observed.
                 let mut acknowledged = vec![Instant::now()];
                 while !is_over.load(Ordering::Relaxed) || acknowledged.len() < 20 {
@@ -62,7 +62,7 @@ fn count_and_read(transport: Transport) {
                         let overwritten = acknowledged.get(read + 1);
                         assert!(
                             overwritten.is_none_or(|at| begun - *at <= MAX_STALENESS),
-                            "{read} of {newest}"
+                            "read {read} but the newest value is {newest}"
                         );
                         tokio::task::yield_now().await;
                     }
@@ -72,9 +72,9 @@ fn count_and_read(transport: Transport) {
         });
         nodes.remove(1).abandon();
         let all: Vec<&Node> = nodes.iter().collect();
-        await_all(&all, "the others have all slots", |seen| replicated(seen, 2));
+        await_all(&all, "the surviving nodes have all slots", |seen| replicated(seen, 2));
         is_over.store(true, Ordering::Relaxed);
-        let stats = reader.join().expect("it ends");
+        let stats = reader.join().expect("the reader finishes");
         assert!(stats.hits > stats.misses && stats.misses > 1, "{stats:?}");
     });
     nodes.into_iter().for_each(Node::stop);
@@ -105,12 +105,12 @@ fn read_own(node: &Node, transport: Transport) {
             })
             .collect();
         for value in 0..2000 {
-            client.set("near:mine", &value.to_string()).await.expect("it is stored");
+            client.set("near:mine", &value.to_string()).await.expect("the write succeeds");
             assert_eq!(number(&client, "near:mine").await, value);
         }
         is_over.store(true, Ordering::Relaxed);
         for other in others {
-            other.await.expect("it ends");
+            other.await.expect("the task finishes");
         }
         let before = client.near_stats();
         assert_eq!(
@@ -121,12 +121,12 @@ fn read_own(node: &Node, transport: Transport) {
         // Keys outside the prefix are never cached. A deletion by another client soon becomes
         // visible.
         let other = connect(std::slice::from_ref(node)).await;
-        other.set("far", "1").await.expect("it is stored");
+        other.set("far", "1").await.expect("the write succeeds");
         assert_eq!(number(&client, "far").await, 1);
-        other.set("far", "2").await.expect("it is stored");
+        other.set("far", "2").await.expect("the write succeeds");
         assert_eq!(number(&client, "far").await, 2);
-        assert!(other.delete("near:mine").await.expect("it was there"));
-        while client.get("near:mine").await.expect("it is answered").is_some() {}
+        assert!(other.delete("near:mine").await.expect("the delete succeeds"));
+        while client.get("near:mine").await.expect("the read succeeds").is_some() {}
     });
 }
 
@@ -141,10 +141,10 @@ impl Relay {
     /// Starts proxying to `node` and returns the proxy's address.
     fn start(self: &Arc<Self>, node: &Node) -> String {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let address = listener.local_addr().expect("it has one").to_string();
+        let address = listener.local_addr().expect("the listener has an address").to_string();
         let (relay, node) = (Arc::clone(self), node.http()[0].clone());
         let spawn = |work: Box<dyn FnOnce() + Send>| {
-            std::thread::Builder::new().spawn(work).expect("there are threads");
+            std::thread::Builder::new().spawn(work).expect("the thread starts");
         };
         spawn(Box::new(move || {
             for client in listener.incoming().map_while(Result::ok) {
@@ -246,11 +246,11 @@ fn values_are_kept_while_nobody_says_that_they_changed_and_end_when_nobody_is_he
     run(async {
         let writer = connect(std::slice::from_ref(&node)).await;
         let builder = Client::builder().near("near:", MAX_STALENESS);
-        let reader = builder.connect(addresses).await.expect("it is there");
-        writer.set("near:n", "1").await.expect("it is stored");
+        let reader = builder.connect(addresses).await.expect("the client connects");
+        writer.set("near:n", "1").await.expect("the write succeeds");
         read_without_requests(&reader).await;
         for newest in 2..20 {
-            writer.set("near:n", &newest.to_string()).await.expect("it is stored");
+            writer.set("near:n", &newest.to_string()).await.expect("the write succeeds");
             read_newest(&reader, newest).await;
         }
         let stats = reader.near_stats();
@@ -261,7 +261,7 @@ fn values_are_kept_while_nobody_says_that_they_changed_and_end_when_nobody_is_he
         relay.is_cut.store(true, Ordering::Relaxed);
         read_until(&reader, |_| relay.held.load(Ordering::Relaxed) > 0).await;
         for newest in 20..23 {
-            writer.set("near:n", &newest.to_string()).await.expect("it is stored");
+            writer.set("near:n", &newest.to_string()).await.expect("the write succeeds");
             read_newest(&reader, newest).await;
         }
         read_until(&reader, |misses| misses > 5).await;
@@ -281,7 +281,7 @@ fn a_value_ends_with_its_time_though_nobody_says_so() {
             connect(std::slice::from_ref(&node)).await,
         );
         let sent = Instant::now();
-        writer.set("near:n", "1").ttl(TTL).await.expect("it is stored");
+        writer.set("near:n", "1").ttl(TTL).await.expect("the write succeeds");
         let stored = Instant::now();
         loop {
             let begun = Instant::now();
@@ -291,7 +291,7 @@ fn a_value_ends_with_its_time_though_nobody_says_so() {
             assert!(begun - stored <= TTL + MAX_STALENESS, "{:?}", reader.near_stats());
             tokio::task::yield_now().await;
         }
-        assert!(sent.elapsed() >= TTL - Duration::from_millis(100), "not before");
+        assert!(sent.elapsed() >= TTL - Duration::from_millis(100), "the value does not expire early");
     });
     node.stop();
 }
@@ -302,15 +302,15 @@ fn a_whole_namespace_is_kept() {
     run(async {
         let address = node.http()[0].to_string();
         let builder = Client::builder().near_namespace("db1", DEADLINE);
-        let client = builder.connect([address]).await.expect("it is there");
+        let client = builder.connect([address]).await.expect("the client connects");
         let of_namespace = client.namespace("db1");
         for client in [&client, &of_namespace] {
-            client.set("k", "7").await.expect("it is stored");
+            client.set("k", "7").await.expect("the write succeeds");
         }
         read_until_used(&of_namespace).await;
         let (before, other) = (client.near_stats(), client.get("k").await);
-        assert_eq!(text(other.expect("it is read")).as_deref(), Some("7"));
-        assert_eq!(client.near_stats(), before, "keys of others are asked for");
+        assert_eq!(text(other.expect("the read succeeds")).as_deref(), Some("7"));
+        assert_eq!(client.near_stats(), before, "other namespaces bypass the near cache");
     });
     node.stop();
 }

@@ -35,9 +35,9 @@ fn change(client: &mut Client, line: &str, body: &str) -> Value {
 
 /// Polls an operation until it stops running, and returns its final state.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
+#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 fn await_end(client: &mut Client, mut operation: Value) -> Value {
-    let (start, id) = (Instant::now(), operation["id"].as_str().expect("a number").to_owned());
+    let (start, id) = (Instant::now(), operation["id"].as_str().expect("the operation has an ID").to_owned());
     while operation["state"] == "running" {
         assert!(start.elapsed() < DEADLINE, "{operation}");
         std::thread::park_timeout(Duration::from_millis(5));
@@ -54,10 +54,10 @@ fn copies(node: &Node) -> Vec<usize> {
 fn a_standby_node_is_added_drained_and_removed() {
     let first = start("a", &[]);
     let standby = Settings { is_standby: true, ..named("b", &[&first]) };
-    let second = Node::start(&standby).expect("it starts");
+    let second = Node::start(&standby).expect("the node starts");
     let mut client = Client::connect(&first.http()[0]);
     let mut other = Client::connect(&second.http()[0]);
-    assert_eq!(copies(&first), [ALL, 0], "it waits");
+    assert_eq!(copies(&first), [ALL, 0], "a standby node holds no replicas");
     let node = ask(&mut other, "GET /v1/node", "").1;
     assert_eq!((&node["role"], &node["state"]), (&"observer".into(), &"standby".into()));
     let peer = second.peer().to_string();
@@ -65,18 +65,18 @@ fn a_standby_node_is_added_drained_and_removed() {
         (&node["listeners"]["peer"][0], &node["health"]["cut_links"]),
         (&peer.into(), &0.into())
     );
-    assert_eq!(send(&mut other, "PUT /v1/keys/k", "", "v").0, 201, "it forwards");
+    assert_eq!(send(&mut other, "PUT /v1/keys/k", "", "v").0, 201, "a standby node forwards requests");
     assert_eq!(ask(&mut client, "DELETE /v1/cluster/nodes/a", "").1["code"], "last-node");
 
     let new = format!("{{\"peer\":\"{}\",\"weight\":1.5,\"zone\":\"z\"}}", second.peer());
     let operation = change(&mut client, "POST /v1/cluster/nodes", &new);
     assert_eq!((&operation["kind"], &operation["node"]), (&"add".into(), &"b".into()));
-    assert_eq!(operation["slots_total"], ALL, "two copies of each slot");
-    assert!(operation["bytes_total"].as_u64() > Some(0), "that of k: {operation}");
+    assert_eq!(operation["slots_total"], ALL, "every slot gets a second replica");
+    assert!(operation["bytes_total"].as_u64() > Some(0), "the bytes of key k are counted: {operation}");
     assert_eq!(operation["bytes_done"], operation["bytes_total"]);
     assert!(operation["bytes_per_s"].is_u64() && operation["phase"].is_null(), "{operation}");
     // The second node can report an operation that the first node runs.
-    let path = format!("/v1/cluster/operations/{}", operation["id"].as_str().expect("a text"));
+    let path = format!("/v1/cluster/operations/{}", operation["id"].as_str().expect("the operation has an ID"));
     assert_eq!(ask(&mut other, &format!("GET {path}"), ""), (200, operation));
     assert_eq!(ask(&mut other, &format!("DELETE {path}"), "").1["code"], "operation-ended");
     assert_eq!(ask(&mut other, "GET /v1/cluster/operations/a-99", "").0, 404);
@@ -88,7 +88,7 @@ fn a_standby_node_is_added_drained_and_removed() {
     change(&mut client, "PATCH /v1/cluster/nodes/b", "{\"drain\":true}");
     assert_eq!(copies(&first), [ALL, 0]);
     assert_eq!(first.cluster().nodes[1].state, "standby");
-    assert_eq!(send(&mut other, "GET /v1/keys/k", "", "").2, "v", "it still forwards");
+    assert_eq!(send(&mut other, "GET /v1/keys/k", "", "").2, "v", "a drained node still forwards requests");
 
     change(&mut client, "PATCH /v1/cluster/nodes/2", "{\"drain\":false}");
     assert_eq!(copies(&first), [ALL, ALL]);
@@ -100,7 +100,7 @@ fn a_standby_node_is_added_drained_and_removed() {
     change(&mut client, "DELETE /v1/cluster/nodes/b", "");
     let gone = &first.cluster().nodes[1];
     assert!(!gone.is_alive && gone.copies == 0, "{gone:?}");
-    ending.expect("a thread starts").join().expect("it is told before it is declared dead");
+    ending.expect("the thread starts").join().expect("the node is notified before it is declared dead");
     first.stop();
 }
 
@@ -114,10 +114,10 @@ fn copies_follow_the_zones_of_nodes() {
     });
     let mut client = Client::connect(&second.http()[0]);
     change(&mut client, "POST /v1/cluster/rebalance", "");
-    assert!(copies(&second)[2] < ALL, "each has its share");
+    assert!(copies(&second)[2] < ALL, "the replicas are spread over all nodes");
     let operation = change(&mut client, "PATCH /v1/cluster/nodes/c", "{\"zone\":\"z\"}");
     assert_eq!(operation["kind"], "zone");
-    assert_eq!(copies(&second)[2], ALL, "only one copy of a slot is where a and b are");
+    assert_eq!(copies(&second)[2], ALL, "only one replica of each slot is in the zone of a and b");
     let long = format!("{{\"zone\":\"{}\"}}", "z".repeat(65));
     assert_eq!(ask(&mut client, "PATCH /v1/cluster/nodes/c", &long).1["code"], "bad-zone");
     [third, second, first].into_iter().for_each(Node::stop);
@@ -127,7 +127,7 @@ fn copies_follow_the_zones_of_nodes() {
 fn copies_follow_the_settings_and_the_last_one_is_not_given_up_unasked() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
     let mut client = Client::connect(&second.http()[0]);
     change(&mut client, "PATCH /v1/cluster", "{\"replicas\":1}");
     assert_eq!(copies(&second).iter().sum::<usize>(), ALL);
@@ -153,11 +153,11 @@ fn copies_follow_the_settings_and_the_last_one_is_not_given_up_unasked() {
 #[test]
 fn entries_get_the_memory_that_the_cluster_says_where_a_node_was_not_told() {
     let told = |name, join: &[&Node], memory_by| {
-        Node::start(&Settings { memory_by, ..named(name, join) }).expect("it starts")
+        Node::start(&Settings { memory_by, ..named(name, join) }).expect("the node starts")
     };
     let first = told("a", &[], MemoryBy::Cluster);
     let second = told("b", &[&first], MemoryBy::Node);
-    await_all(&[&first, &second], "two copies", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
     let mut clients = [&first, &second].map(|node| Client::connect(&node.http()[0]));
     let limit =
         |client: &mut Client| ask(client, "GET /v1/node", "").1["memory"]["limit_bytes"].clone();
@@ -201,11 +201,11 @@ fn writes_are_acknowledged_as_the_cluster_says_where_no_namespace_does() {
 fn a_node_that_died_is_let_go_for_good_as_often_as_that_is_said() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
     let mut client = Client::connect(&first.http()[0]);
     second.abandon();
-    await_all(&[&first], "b is missed", |cluster| !cluster.nodes[1].is_alive);
-    assert_eq!(first.cluster().slots.degraded, ALL, "it may come back");
+    await_all(&[&first], "node b is down", |cluster| !cluster.nodes[1].is_alive);
+    assert_eq!(first.cluster().slots.degraded, ALL, "the slots stay degraded while the node may return");
     let (status, problem) = ask(&mut client, "DELETE /v1/cluster/nodes/b", "");
     assert_eq!((status, &problem["code"]), (409, &"node-dead".into()), "{problem}");
 
@@ -219,7 +219,7 @@ fn a_node_that_died_is_let_go_for_good_as_often_as_that_is_said() {
     assert_eq!((status, &problem["code"]), (404, &"no-such-node".into()), "{problem}");
 
     let again = start("b", &[&first]);
-    await_all(&[&first, &again], "it is a new node", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &again], "b joins as a new node", |cluster| cluster.slots.replicated == ALL);
     again.stop();
     first.stop();
 }
@@ -232,13 +232,13 @@ fn follow(
     command: &str,
 ) -> (String, String, usize) {
     for redirections in 0.. {
-        let client = clients.get_mut(&port).expect("a node's port");
+        let client = clients.get_mut(&port).expect("the port belongs to a node");
         client.send(command);
         let line = client.line();
         let Some(moved) = line.strip_prefix("-MOVED ") else { return (port, line, redirections) };
         port = moved.rsplit_once(':').expect("an address").1.to_owned();
     }
-    unreachable!("it is answered some day")
+    unreachable!("the loop only exits by returning")
 }
 
 #[test]
@@ -249,13 +249,13 @@ fn who_follows_redirections_is_not_sent_to_and_fro_while_slots_move() {
         .map(|node| &node.resp_cluster()[0])
         .map(|door| (crate::tcp(door).port().to_string(), Client::connect(door)))
         .collect();
-    let first = clients.keys().next().expect("there are three").clone();
+    let first = clients.keys().next().expect("there are three nodes").clone();
     let mut home_of = |number: usize, home: String| {
         let command = format!("EXISTS key:{number}\r\n");
         let (port, answer, redirections) = follow(&mut clients, home, &command);
         assert_eq!(answer, ":0");
         // Redis client libraries give up after 5 or 16 redirects.
-        assert!(redirections <= 5, "{redirections} for key:{number}");
+        assert!(redirections <= 5, "{redirections} redirects for key:{number}");
         (port, redirections > 0)
     };
     let mut homes: Vec<String> = (0..300).map(|number| home_of(number, first.clone()).0).collect();
@@ -299,7 +299,7 @@ fn slow_down(node: &Node) {
 fn begin(client: &mut Client, line: &str, body: &str) -> String {
     let (status, operation) = ask(client, line, body);
     assert_eq!(status, 202, "{line}: {operation}");
-    format!("DELETE /v1/cluster/operations/{}", operation["id"].as_str().expect("a text"))
+    format!("DELETE /v1/cluster/operations/{}", operation["id"].as_str().expect("the operation has an ID"))
 }
 
 /// Starts a change on the first node, cancels it on the second, and asserts that the cluster is
@@ -351,10 +351,10 @@ fn a_node_whose_adding_is_cancelled_is_a_standby_node_again() {
     let first = start("a", &[]);
     slow_down(&first);
     let standby = Settings { is_standby: true, ..named("b", &[&first]) };
-    let second = Node::start(&standby).expect("it starts");
+    let second = Node::start(&standby).expect("the node starts");
     let new = format!(r#"{{"peer":"{}","weight":2,"zone":"z"}}"#, second.peer());
     check_cancelled([&first, &first], "POST /v1/cluster/nodes", &new);
-    await_all(&[&first], "it holds nothing", |cluster| cluster.nodes[1].copies == 0);
+    await_all(&[&first], "node b holds no replicas", |cluster| cluster.nodes[1].copies == 0);
     [second, first].into_iter().for_each(Node::stop);
 }
 
@@ -364,7 +364,7 @@ fn a_request_that_only_repeats_another_is_not_cancelled() {
     slow_down(&nodes[0]);
     let client = &mut http(&nodes[0]);
     begin(client, "DELETE /v1/cluster/nodes/c", "");
-    await_all(&[&nodes[0]], "c leaves", |cluster| cluster.slots.moving > 0);
+    await_all(&[&nodes[0]], "slots are moving off node c", |cluster| cluster.slots.moving > 0);
     let cancel = begin(client, "DELETE /v1/cluster/nodes/c", "");
     let (status, problem) = ask(client, &cancel, "");
     assert!(status == 409 && problem.to_string().contains("earlier request"), "{problem}");
@@ -376,7 +376,7 @@ fn what_cannot_be_taken_back_is_not_cancelled() {
     let [first, second, third] = trio();
     slow_down(&first);
     third.abandon();
-    await_all(&[&first, &second], "c is missed", |cluster| !cluster.nodes[2].is_alive);
+    await_all(&[&first, &second], "node c is down", |cluster| !cluster.nodes[2].is_alive);
     for (line, why) in [
         ("DELETE /v1/cluster/nodes/c?mode=dead", "declared dead"),
         ("POST /v1/cluster/rebalance", "by itself"),
@@ -404,7 +404,7 @@ fn a_change_warns_of_too_few_copies_and_of_a_node_that_may_be_alive() {
     };
     let (removal, few) = ("DELETE /v1/cluster/nodes/c?mode=dead", "1 of 2 copies");
     third.abandon();
-    await_all(&[&first, &second], "c is missed", |cluster| !cluster.nodes[2].is_alive);
+    await_all(&[&first, &second], "node c is down", |cluster| !cluster.nodes[2].is_alive);
     check("PATCH /v1/cluster", r#"{"auto_reset":false}"#, &[]);
     check(removal, "", &["cut off"]);
     check("PATCH /v1/cluster", r#"{"auto_reset":true,"replicas":3}"#, &["2 of 3 copies"]);

@@ -21,7 +21,7 @@ const BATCH: usize = 100;
 
 fn start_small(name: &str, join: &[&Node]) -> Node {
     let settings = Settings { memory: MEMORY, ..named(name, join) };
-    Node::start(&settings).expect("it starts")
+    Node::start(&settings).expect("the node starts")
 }
 
 /// The results that a client has observed.
@@ -77,28 +77,28 @@ fn a_full_cluster_keeps_its_copies_and_its_promises() {
     let first = start_small("a", &[]);
     let second = start_small("b", &[&first]);
     let third = start_small("c", &[&first]);
-    await_all(&[&first, &second, &third], "two copies on three nodes", |it| replicated(it, 3));
+    await_all(&[&first, &second, &third], "two replicas of every slot on three nodes", |it| replicated(it, 3));
     let (mut seen, mut prng) = (Seen::default(), Prng::new(1));
     let mut clients = [&first, &second].map(|node| Client::connect(&node.resp()[0]));
     // Write ten times as much as the cluster can hold with two replicas.
     let is_whole = |it: &ClusterSnapshot| it.slots.replicated == usize::from(SLOTS);
     for turn in 0..60 {
         overwrite(&mut clients[turn % 2], &mut seen, &mut prng, 1000);
-        assert!(is_whole(&first.cluster()), "a copy was given up: {:#?}", first.cluster());
+        assert!(is_whole(&first.cluster()), "a replica was dropped: {:#?}", first.cluster());
     }
     third.abandon();
-    await_all(&[&first, &second], "two copies on two nodes", |it| {
+    await_all(&[&first, &second], "two replicas of every slot on two nodes", |it| {
         is_whole(it) && it.nodes.iter().filter(|node| node.is_alive).count() == 2
     });
     (seen.hits, seen.misses) = (0, 0);
     for turn in 0..60 {
         overwrite(&mut clients[turn % 2], &mut seen, &mut prng, 1000);
-        assert!(is_whole(&first.cluster()), "a copy was given up: {:#?}", first.cluster());
+        assert!(is_whole(&first.cluster()), "a replica was dropped: {:#?}", first.cluster());
     }
     // With two replicas of each entry, 16 MiB holds about a tenth of the keys.
     let Seen { hits, misses, refused, .. } = seen;
     assert!(hits * 100 > (hits + misses) * 6, "{hits} hits and {misses} misses");
-    assert!(refused * 100 < hits + misses, "{refused} were refused");
+    assert!(refused * 100 < hits + misses, "{refused} requests were rejected");
     second.stop();
     first.stop();
 }

@@ -77,16 +77,16 @@ fn commands_do_what_redis_does() {
 fn a_pipeline_of_a_hundred_thousand_commands_is_answered_in_order() {
     let node = start();
     let mut client = Client::connect(&node.resp()[0]);
-    let mut writer = client.stream.try_clone().expect("a second handle");
+    let mut writer = client.stream.try_clone().expect("the socket can be cloned");
     let commands: String = (0..100_000).map(|number| format!("ECHO {number}\r\n")).collect();
     let sender = std::thread::Builder::new().spawn(move || {
-        std::io::Write::write_all(&mut writer, commands.as_bytes()).expect("the node reads");
+        std::io::Write::write_all(&mut writer, commands.as_bytes()).expect("the write succeeds");
     });
     for number in 0..100_000 {
         let text = number.to_string();
         client.expect(format!("${}\r\n{text}\r\n", text.len()));
     }
-    sender.expect("a thread").join().expect("all was sent");
+    sender.expect("the thread starts").join().expect("all commands are sent");
     node.stop();
 }
 
@@ -96,7 +96,7 @@ fn who_never_reads_its_answers_does_not_hinder_others() {
     let mut deaf = Client::connect(&node.resp()[0]);
     let value = "v".repeat(8_000);
     deaf.check(&format!("SET k {value}\r\n"), "+OK\r\n");
-    deaf.stream.set_nonblocking(true).expect("it is a TCP socket");
+    deaf.stream.set_nonblocking(true).expect("the socket becomes nonblocking");
     let gets = "GET k\r\n".repeat(10_000);
     // The node stops reading while its replies go unread, so the socket buffer fills up.
     while std::io::Write::write_all(&mut deaf.stream, gets.as_bytes()).is_ok() {}
@@ -183,12 +183,12 @@ fn the_end_of_a_client_is_noticed_with_its_last_bytes() {
             let mut client = Client::connect(&addresses[0]);
             client.send(request);
             let mut first = vec![0; answer.len()];
-            client.stream.read_exact(&mut first).expect("the node answers");
+            client.stream.read_exact(&mut first).expect("the node replies");
             // Cork the socket so that the request and the FIN arrive in one segment.
             let socket = socket2::SockRef::from(&client.stream);
-            socket.set_tcp_cork(true).expect("it is a TCP socket");
+            socket.set_tcp_cork(true).expect("TCP_CORK is set");
             client.send(request);
-            client.stream.shutdown(Shutdown::Write).expect("it is open");
+            client.stream.shutdown(Shutdown::Write).expect("the socket is open");
             assert!(client.rest().contains(answer), "{request}");
         }
     }
@@ -220,7 +220,7 @@ fn one_packet_may_hold_a_password_and_what_follows() {
 fn who_is_one_too_many_is_told_so() {
     let mut few = settings();
     few.connections_max = 1;
-    let node = Node::start(&few).expect("it starts");
+    let node = Node::start(&few).expect("the node starts");
     let mut first = Client::connect(&node.resp()[0]);
     first.check("PING\r\n", "+PONG\r\n");
     let mut second = Client::connect(&node.resp()[0]);
@@ -239,7 +239,7 @@ fn who_is_one_too_many_is_told_so() {
 fn start_narrow() -> Node {
     let mut settings = settings();
     settings.in_flight_len_max = 1 << 20;
-    Node::start(&settings).expect("it starts")
+    Node::start(&settings).expect("the node starts")
 }
 
 #[test]
@@ -263,15 +263,15 @@ fn while_answers_are_not_taken_others_wait_or_go_on_and_nobody_is_closed() {
         client.check("MGET k\r\nPING\r\n", &format!("*1\r\n$4000\r\n{value}\r\n+PONG\r\n"));
         list.lines().filter(|line| omem(line)).count()
     };
-    assert!((0..100_000).any(|_| holding() >= 2), "the first, and who goes first");
+    assert!((0..100_000).any(|_| holding() >= 2), "the first client and the priority client each hold a reply");
     for _ in 0..100 {
-        assert!(holding() <= 3, "each worker may have begun one, and one goes first");
+        assert!(holding() <= 3, "at most one reply per worker, plus the priority client's");
     }
     std::thread::scope(|scope| {
         for client in &mut deaf {
             scope.spawn(|| {
                 let mut reply = vec![0; whole];
-                client.stream.read_exact(&mut reply).expect("it gets its answer in the end");
+                client.stream.read_exact(&mut reply).expect("the reply eventually arrives");
                 client.check("PING\r\n", "+PONG\r\n");
             });
         }
@@ -340,7 +340,7 @@ fn who_waits_for_copies_that_there_are_not_waits_for_as_long_as_it_said() {
     other.check("PING\r\n", "+PONG\r\n");
     let began = time_us(&mut one);
     one.expect(":0\r\n");
-    assert!(time_us(&mut one) - began >= 70_000, "what follows waits too");
+    assert!(time_us(&mut one) - began >= 70_000, "later commands wait behind WAIT");
     // With a timeout of 0, `WAIT` blocks until the client is unblocked. Other clients are not
     // affected.
     let waiting = |client: &mut Client, other: &mut Client, command: &str| {
@@ -399,13 +399,13 @@ fn what_clients_hold_is_to_be_seen() {
         other.send(format!("CLIENT LIST ID {id}\r\n"));
         let list = other.bulk();
         let value = list.split(' ').find_map(|field| field.strip_prefix(&format!("{name}=")));
-        value.expect("it is there").trim().parse().expect("a number")
+        value.expect("CLIENT LIST has the field").trim().parse().expect("a number")
     };
     half.send(format!("*3\r\n$7\r\nDELIFEQ\r\n$1\r\nk\r\n$100000\r\n{}", "v".repeat(80_000)));
     let is_held = (0..100_000).any(|_| field(&mut other, &half_id, "qbuf") >= 80_000);
     assert!(is_held);
     assert!(field(&mut other, &half_id, "tot-mem") > 80_000);
-    assert!(field(&mut other, &half_id, "argv-mem") > 0, "two arguments are there");
+    assert!(field(&mut other, &half_id, "argv-mem") > 0, "two arguments are buffered");
     assert!(field(&mut other, &half_id, "fd") > 2);
     assert_eq!(field(&mut other, &half_id, "obl"), 0);
     half.send(format!("{}\r\nMULTI\r\nGET {}\r\n", "v".repeat(20_000), "k".repeat(50_000)));
@@ -422,8 +422,8 @@ fn what_clients_hold_is_to_be_seen() {
         let of_deaf = |other: &mut Client, name| field(other, &deaf_id, name);
         of_deaf(&mut other, "obl") > 1_000_000 && of_deaf(&mut other, "oll") > 1
     });
-    assert!(is_held, "a thousand answers of 100 kB are not taken");
-    assert!(field(&mut other, &deaf_id, "omem") < 1_000_000, "their values are the store's");
+    assert!(is_held, "a thousand unread 100 kB replies are queued");
+    assert!(field(&mut other, &deaf_id, "omem") < 1_000_000, "queued replies reference the stored value instead of copying it");
     other.send("NOTHING\r\nINCR small x\r\n");
     assert!(other.line().starts_with("-ERR unknown command"));
     assert!(other.line().starts_with("-ERR wrong number of arguments"));

@@ -17,7 +17,7 @@ pub(crate) fn keys_of<const N: usize>(node: &Node) -> [String; N] {
         client.send(format!("EXISTS {key}\r\n"));
         client.line() == ":0"
     });
-    std::array::from_fn(|_| keys.next().expect("each node has some of a thousand keys"))
+    std::array::from_fn(|_| keys.next().expect("each node owns enough of the 1000 keys"))
 }
 
 /// Pipelines `commands` and asserts that the reply consists of `lines`. Both lists are separated by
@@ -42,7 +42,7 @@ fn race<R: Send>(nodes: &[Node; 3], act: impl Fn(usize, &mut Client) -> R + Sync
                 act(number, &mut client)
             })
         });
-        threads.map(|thread| thread.join().expect("it ends"))
+        threads.map(|thread| thread.join().expect("the thread finishes"))
     })
 }
 
@@ -140,7 +140,7 @@ fn of_competing_msetnx_and_renames_one_succeeds() {
             client.line()
         });
         assert_eq!(replies.iter().filter(|reply| *reply == ":0").count(), 2, "{replies:?}");
-        let value = replies.iter().position(|reply| reply == ":1").expect("one has won");
+        let value = replies.iter().position(|reply| reply == ":1").expect("one MSETNX succeeds");
         let replies = race(&nodes, |number, client| {
             client.send(format!("RENAME {a} {}\r\n", keys[number][1]));
             client.line()
@@ -162,7 +162,7 @@ fn a_transaction_aborts_when_the_primary_of_a_watched_key_has_died() {
     clients.iter_mut().for_each(|client| check(client, &format!("WATCH {key}"), "+OK"));
     check(&mut resp(&third), &format!("SET {key} 1"), "+OK");
     third.abandon();
-    await_all(&[&first, &second], "two copies on two nodes", |seen| replicated(seen, 2));
+    await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| replicated(seen, 2));
     // The new primary also gets a watch entry for the key, with its own stamps.
     let other = &mut resp(&first);
     check(other, &format!("WATCH {key}"), "+OK");
@@ -224,7 +224,7 @@ fn an_mset_without_its_last_value_writes_nothing() {
 
 /// Repeats a command until its reply is `expected`.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
+#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 fn await_line(client: &mut Client, command: &str, expected: &str) {
     let start = Instant::now();
     loop {
@@ -241,7 +241,7 @@ fn await_line(client: &mut Client, command: &str, expected: &str) {
 /// with unread data.
 fn send_and_reset(mut client: Client, commands: &str) {
     client.send(format!("PING\r\n{}\r\n", commands.replace("; ", "\r\n")));
-    assert_eq!(client.stream.peek(&mut [0]).expect("the node answers"), 1);
+    assert_eq!(client.stream.peek(&mut [0]).expect("the node replies"), 1);
 }
 
 #[test]

@@ -15,7 +15,7 @@ pub(crate) fn trio() -> [Node; 3] {
     let second = start("b", &[&first]);
     let third = start("c", &[&first, &second]);
     let nodes = [first, second, third];
-    await_all(&nodes.each_ref(), "two copies on three nodes", |seen| replicated(seen, 3));
+    await_all(&nodes.each_ref(), "two replicas of every slot on three nodes", |seen| replicated(seen, 3));
     nodes
 }
 
@@ -218,7 +218,7 @@ fn a_namespace_that_one_node_makes_is_on_all() {
         assert_eq!(send(b, &format!("GET /v1/ns/y/keys/k{number}"), "", "").0, 404);
         let (status, head, body) = send(c, &format!("GET /v1/ns/x/keys/k{number}"), "", "");
         assert_eq!((status, body.as_str()), (200, "of x"));
-        assert!(head.contains("max-age"), "it has the namespace's time to live: {head}");
+        assert!(head.contains("max-age"), "the key gets the namespace's default TTL: {head}");
     }
     assert_eq!(send(&mut clients[2], "DELETE /v1/ns/x", "", "").0, 204);
     let idx = nodes[2].cluster().idx;
@@ -255,14 +255,14 @@ fn every_ack_mode_serves_reads_and_writes() {
 fn a_write_needs_as_many_copies_as_the_cluster_was_told() {
     let mut settings = named("a", &[]);
     (settings.replicas, settings.insync_min) = (Some(2), Some(2));
-    let first = Node::start(&settings).expect("it starts");
+    let first = Node::start(&settings).expect("the node starts");
     let mut client = resp(&first);
     client.check("SET k 1\r\n", "-NOREPLICAS Not enough good replicas to write.\r\n");
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies on two nodes", |seen| replicated(seen, 2));
+    await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| replicated(seen, 2));
     client.check("SET k 1\r\nWAIT 1 0\r\n", "+OK\r\n:1\r\n");
     second.abandon();
-    await_all(&[&first], "one copy", |seen| seen.slots.replicated == 0);
+    await_all(&[&first], "one replica of every slot", |seen| seen.slots.replicated == 0);
     client.check("GET k\r\n", "$1\r\n1\r\n");
     client.check("SET k 2\r\n", "-NOREPLICAS Not enough good replicas to write.\r\n");
     let (status, head, body) = send(&mut http(&first), "PUT /v1/keys/k", "", "3");
@@ -299,16 +299,16 @@ fn an_acknowledged_write_survives_the_crash_of_a_node() {
         let mut client = resp(survivor);
         client.check("SET begun 1\r\n", "+OK\r\n");
         third.abandon();
-        await_all(&[&first, &second], "two copies on two nodes", |seen| replicated(seen, 2));
+        await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| replicated(seen, 2));
         is_over.store(true, Ordering::Relaxed);
-        writers.into_iter().map(|writer| writer.join().expect("it counts")).collect()
+        writers.into_iter().map(|writer| writer.join().expect("the writer finishes")).collect()
     });
     for node in [&first, &second] {
         let mut client = resp(node);
         for (name, &least) in names.iter().zip(&acknowledged) {
             client.send(format!("GET {name}\r\n"));
             let found: u64 = client.bulk().parse().expect("a number");
-            assert!(least > 0 && found >= least, "{name}: {found} of {least}");
+            assert!(least > 0 && found >= least, "{name}: read {found}, but {least} was acknowledged");
         }
     }
     second.stop();
@@ -325,9 +325,9 @@ fn a_fill_lease_outlives_the_node_that_gave_it() {
         let (status, head, _) = send(&mut clients[number % 2], &line, "", "");
         assert_eq!(status, 201, "{head}");
         let lease = head.lines().find(|line| line.starts_with("ringhold-fill-lease: "));
-        leases.push(format!("{}\r\n", lease.expect("a lease has a number")));
+        leases.push(format!("{}\r\n", lease.expect("the response has a lease number")));
         let (status, head, _) = send(&mut clients[(number + 1) % 2], &line, "", "");
-        assert_eq!(status, 202, "one fills, whoever is asked: {head}");
+        assert_eq!(status, 202, "only one lease is granted across all nodes: {head}");
         if number % 3 == 0 {
             // Deleting the missing key invalidates the lease, because the holder may have loaded an
             // outdated value.
@@ -337,13 +337,13 @@ fn a_fill_lease_outlives_the_node_that_gave_it() {
     }
     let [first, second, third] = nodes;
     third.abandon();
-    await_all(&[&first, &second], "two copies on two nodes", |seen| replicated(seen, 2));
+    await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| replicated(seen, 2));
     for (number, lease) in leases.iter().enumerate() {
         let line = format!("PUT /v1/keys/k{number}");
         let expected = if number % 3 == 0 { 412 } else { 201 };
         let (status, head, body) = send(&mut clients[number % 2], &line, lease, "filled");
         assert_eq!(status, expected, "k{number}: {head}{body}");
-        assert_eq!(send(&mut clients[0], &line, lease, "again").0, 412, "it has ended");
+        assert_eq!(send(&mut clients[0], &line, lease, "again").0, 412, "the lease has ended");
     }
     second.stop();
     first.stop();
@@ -359,10 +359,10 @@ fn clients_of_redis_cluster_are_told_where_keys_are() {
         client.send("SET {user}.name x\r\n");
         client.line()
     });
-    let primary = answers.iter().position(|answer| answer == "+OK").expect("one has it");
+    let primary = answers.iter().position(|answer| answer == "+OK").expect("one node owns the slot");
     let port = match &nodes[primary].resp_cluster()[0] {
         ringhold::settings::ListenAddress::Tcp(address) => address.port(),
-        other => panic!("{other:?} is no TCP address"),
+        other => panic!("{other:?} is not a TCP address"),
     };
     let moved = format!("-MOVED 5474 127.0.0.1:{port}");
     assert_eq!(answers.iter().filter(|answer| **answer == moved).count(), 2, "{answers:?}");
@@ -380,7 +380,7 @@ fn clients_of_redis_cluster_are_told_where_keys_are() {
 
 /// Repeats `GET key` until the reply starts with `expected`.
 #[track_caller]
-#[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
+#[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 fn await_answer(client: &mut Client, key: &str, expected: &str) {
     let start = Instant::now();
     loop {
@@ -402,7 +402,7 @@ fn own_and_others(client: &mut Client) -> [String; 2] {
             client.send(format!("GET {key}\r\n"));
             (client.line() == "$-1") == is_own
         };
-        keys.find(is_it).expect("each node has some of a hundred keys")
+        keys.find(is_it).expect("each node owns some of the 100 keys")
     };
     [key_of(true), key_of(false)]
 }
@@ -425,7 +425,7 @@ fn asking_is_accepted_and_opens_no_other_nodes_slot() {
 fn a_transaction_that_is_refused_ends_the_watching_of_its_keys() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let [own, others] = own_and_others(&mut Client::connect(&first.resp_cluster()[0]));
     let mut client = resp(&first);
     client.check(&format!("WATCH {own}\r\nMULTI\r\nDBSIZE\r\n"), "+OK\r\n+OK\r\n+QUEUED\r\n");
@@ -441,7 +441,7 @@ fn a_transaction_that_is_refused_ends_the_watching_of_its_keys() {
 fn clients_are_told_when_nobody_decides() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let mut client = Client::connect(&second.resp_cluster()[0]);
     client.send("CLUSTER INFO\r\n");
     assert!(client.bulk().starts_with("cluster_state:ok"));
@@ -459,7 +459,7 @@ fn clients_are_told_when_nobody_decides() {
     assert!(client.bulk().starts_with("cluster_state:fail"));
     let membership = second.membership();
     let is_told = |notice| matches!(notice, Notice::Undecided { .. });
-    assert!(std::iter::from_fn(|| membership.next()).any(is_told), "and so is its operator");
+    assert!(std::iter::from_fn(|| membership.next()).any(is_told), "the operator is notified of the quorum loss");
     second.stop();
 }
 
@@ -468,14 +468,14 @@ fn clients_are_told_when_nobody_decides() {
 pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| replicated(cluster, 2));
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let mut http = Client::connect(&first.http()[0]);
     let (line, change) = ("PATCH /v1/cluster", r#"{"replicas":1,"auto_reset":false}"#);
     assert!(matches!(send(&mut http, line, "", change).0, 200 | 202));
     let is_single = |cluster: &ClusterSnapshot| {
         cluster.nodes.iter().all(|node| node.copies == node.primaries && node.copies > 0)
     };
-    await_all(&[&first, &second], "one copy", is_single);
+    await_all(&[&first, &second], "one replica of every slot", is_single);
     let mut client = Client::connect(&first.resp_cluster()[0]);
     let [own, lost] = own_and_others(&mut client);
     second.abandon();
@@ -486,7 +486,7 @@ pub(crate) fn with_lost_slots() -> (Node, [String; 2]) {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "how long it takes is what is tested")]
+#[expect(clippy::disallowed_methods, reason = "the test measures the wait time")]
 fn a_request_that_nobody_serves_is_held_for_a_second_and_then_refused() {
     let (node, [_, lost]) = with_lost_slots();
     let is_held = |since: Instant| (950..4000).contains(&since.elapsed().as_millis());
@@ -545,7 +545,7 @@ fn clients_of_redis_cluster_are_told_of_every_node() {
         client.check(&format!("CLUSTER REPLICAS {}\r\n", ids[0]), "*0\r\n");
         client.check("CLUSTER REPLICAS nobody\r\n", "-ERR Unknown node nobody\r\n");
         client.send("CLUSTER LINKS\r\n");
-        assert_eq!(client.line(), "*2", "to the two others");
+        assert_eq!(client.line(), "*2", "one link to each of the other two nodes");
         for _ in 0..2 {
             assert_eq!(client.line(), "*6");
             let fields: Vec<String> = (0..6).map(|_| client.bulk()).collect();

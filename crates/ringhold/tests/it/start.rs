@@ -26,19 +26,19 @@ fn a_unix_socket_and_ipv6_are_served_beside_ipv4() {
     let mut several = settings();
     several.resp.push("[::1]:0".parse().expect("an address"));
     several.resp.push(ListenAddress::Unix(path.clone()));
-    let node = Node::start(&several).expect("it starts");
+    let node = Node::start(&several).expect("the node starts");
     for address in &node.resp()[..2] {
         Client::connect(address).check("PING\r\n", "+PONG\r\n");
     }
     let told = send(&mut Client::connect(&node.http()[0]), "GET /v1/node", "", "").2;
     assert!(told.contains(&format!("\"unix:{}\"", path.display())), "{told}");
-    let mut stream = std::os::unix::net::UnixStream::connect(&path).expect("it listens");
-    std::io::Write::write_all(&mut stream, b"QUIT\r\n").expect("it reads");
+    let mut stream = std::os::unix::net::UnixStream::connect(&path).expect("the node is listening");
+    std::io::Write::write_all(&mut stream, b"QUIT\r\n").expect("the write succeeds");
     let mut answer = String::new();
-    std::io::Read::read_to_string(&mut stream, &mut answer).expect("it answers");
+    std::io::Read::read_to_string(&mut stream, &mut answer).expect("the node replies");
     assert_eq!(answer, "+OK\r\n");
     node.stop();
-    assert!(!path.exists(), "the socket file is gone");
+    assert!(!path.exists(), "the socket file is removed");
 }
 
 #[test]
@@ -56,13 +56,13 @@ fn a_stop_answers_what_was_sent_and_lets_nobody_new_in() {
 fn settings_that_cannot_be_are_refused_with_the_way_out() {
     let mut bad = settings();
     bad.resp = vec!["0.0.0.0:0".parse().expect("an address")];
-    assert!(Node::start(&bad).expect_err("it is exposed").to_string().contains("--insecure"));
+    assert!(Node::start(&bad).expect_err("a public address requires a password").to_string().contains("--insecure"));
     let mut bad = settings();
     bad.password_file = Some(PathBuf::from("no-such-file"));
-    assert!(Node::start(&bad).expect_err("no file").to_string().contains("no-such-file"));
+    assert!(Node::start(&bad).expect_err("the password file is missing").to_string().contains("no-such-file"));
     let mut bad = settings();
     bad.memory = 1;
-    assert!(Node::start(&bad).expect_err("too little").to_string().contains("8MiB"));
+    assert!(Node::start(&bad).expect_err("the memory limit is too small").to_string().contains("8MiB"));
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn a_node_that_stops_refuses_new_connections() {
     node.drain();
     let refused =
         (0..100_000).find_map(|_| TcpStream::connect_timeout(&address, crate::DEADLINE).err());
-    let kind = refused.expect("it does not listen for ever").kind();
+    let kind = refused.expect("the node stops listening").kind();
     // A connection that races with the listener's close is reset instead of refused.
     assert!(matches!(kind, ErrorKind::ConnectionRefused | ErrorKind::ConnectionReset), "{kind}");
     client.check("NG\r\n", "+PONG\r\n");

@@ -23,13 +23,13 @@ struct Peer {
 impl Peer {
     /// Performs this side of the secret handshake.
     fn prove(stream: TcpStream, mut handshake: Handshake) -> Self {
-        stream.set_read_timeout(Some(DEADLINE)).expect("a time-out can be set");
+        stream.set_read_timeout(Some(DEADLINE)).expect("the timeout is set");
         let mut peer = Self { stream, input: Vec::new() };
         loop {
-            match handshake.step(&mut peer.input).expect("both have no secret") {
+            match handshake.step(&mut peer.input).expect("neither side has a secret") {
                 Step::Wait => peer.read(),
-                Step::Send(bytes) => peer.stream.write_all(&bytes).expect("it reads"),
-                Step::Done(bytes) => break peer.stream.write_all(&bytes).expect("it reads"),
+                Step::Send(bytes) => peer.stream.write_all(&bytes).expect("the write succeeds"),
+                Step::Done(bytes) => break peer.stream.write_all(&bytes).expect("the write succeeds"),
             }
         }
         peer
@@ -37,20 +37,20 @@ impl Peer {
 
     fn read(&mut self) {
         let mut scratch = [0; 1000];
-        let len = self.stream.read(&mut scratch).expect("it answers");
-        assert!(len > 0, "it closed the connection");
+        let len = self.stream.read(&mut scratch).expect("the peer replies");
+        assert!(len > 0, "the peer closed the connection");
         self.input.extend_from_slice(&scratch[..len]);
     }
 
     fn send(&mut self, frame: &[u8]) {
-        let len = u32::try_from(frame.len()).expect("it is short").to_le_bytes();
-        self.stream.write_all(&[&len, frame].concat()).expect("it reads");
+        let len = u32::try_from(frame.len()).expect("the frame length fits in u32").to_le_bytes();
+        self.stream.write_all(&[&len, frame].concat()).expect("the write succeeds");
     }
 
     fn frame(&mut self) -> Vec<u8> {
         loop {
             if let Some((len, rest)) = self.input.split_first_chunk() {
-                let len = usize::try_from(u32::from_le_bytes(*len)).expect("it is short");
+                let len = usize::try_from(u32::from_le_bytes(*len)).expect("the frame length fits in usize");
                 if let Some(frame) = rest.get(..len) {
                     return frame.to_vec();
                 }
@@ -64,11 +64,11 @@ impl Peer {
 /// bound address.
 fn listen_as_other(address: SocketAddr) -> SocketAddr {
     let listener = TcpListener::bind(address).expect("the port is free");
-    let address = listener.local_addr().expect("it listens");
+    let address = listener.local_addr().expect("the listener has an address");
     let thread = std::thread::Builder::new().spawn(move || {
         for stream in listener.incoming() {
             let (handshake, greeting) = Handshake::listens(Secret::default(), [7; 32]);
-            let mut stream = stream.expect("somebody dials");
+            let mut stream = stream.expect("a connection is accepted");
             if stream.write_all(&greeting).is_ok() {
                 let mut peer = Peer::prove(stream, handshake);
                 assert_eq!(peer.frame()[0], PEER_VERSION);
@@ -76,7 +76,7 @@ fn listen_as_other(address: SocketAddr) -> SocketAddr {
             }
         }
     });
-    drop(thread.expect("there are threads"));
+    drop(thread.expect("the thread starts"));
     address
 }
 
@@ -90,7 +90,7 @@ fn check_told(node: &Node) {
 #[test]
 fn who_dials_with_another_version_is_told_and_so_is_the_operator() {
     let node = start_alone();
-    let stream = TcpStream::connect(node.peer()).expect("it listens");
+    let stream = TcpStream::connect(node.peer()).expect("the node is listening");
     let mut peer = Peer::prove(stream, Handshake::dialled(Secret::default(), [7; 32]));
     peer.send(&[OTHER, 1, 2, 3]);
     assert_eq!(refused_by(&peer.frame()), Some(PEER_VERSION));
@@ -103,7 +103,7 @@ fn who_wants_to_join_nodes_of_another_version_is_told() {
     let other = listen_as_other("127.0.0.1:0".parse().expect("an address"));
     let mut settings = named("a", &[]);
     settings.join = vec![other.to_string()];
-    let error = Node::start(&settings).expect_err("they cannot talk").to_string();
+    let error = Node::start(&settings).expect_err("the versions differ").to_string();
     let (theirs, ours) = (format!("speaks version {OTHER} "), format!("version {PEER_VERSION}:"));
     assert!(error.contains(&theirs) && error.contains(&ours), "{error}");
 }
@@ -112,7 +112,7 @@ fn who_wants_to_join_nodes_of_another_version_is_told() {
 fn a_member_whose_neighbour_comes_back_with_another_version_is_told() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two copies", |cluster| {
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
         cluster.slots.replicated == usize::from(SLOTS)
     });
     let address = second.peer();
