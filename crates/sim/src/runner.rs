@@ -1,4 +1,5 @@
-//! Runs one seed of a system: build, faults, healing, checks.
+//! Runs one seed of a system: builds it, injects faults, waits for it to heal and checks the
+//! results.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
@@ -16,39 +17,43 @@ use crate::system::{Entry, System};
 use crate::time::{MILLISECOND, Moment};
 use crate::world::{Counts, World};
 
-/// After the system has healed, clients go on for this long and must get answers.
+/// Time that clients keep running after the system has healed. At least one operation must complete
+/// in it.
 const PROGRESS: Duration = Duration::from_millis(1000);
-/// How often a healing system is asked at the end.
+/// Interval between checks of whether the system has healed at the end of a run.
 const HEAL_POLL: Duration = Duration::from_millis(20);
-/// Between two calls of [`System::sample`], in nanoseconds.
+/// Interval between calls of [`System::sample`], in nanoseconds.
 const SAMPLE_NANOS: u64 = 20 * MILLISECOND;
 
-/// What came of one seed.
+/// The result of one seed.
 #[derive(Clone, Debug)]
 pub struct Report {
-    /// What must not have happened, if anything did.
+    /// The violation found, if any.
     pub anomaly: Option<Anomaly>,
-    /// Digest of all events: equal for two runs of one seed.
+    /// Digest of all events. Two runs of the same seed have the same digest.
     pub digest: Digest,
-    /// Named events.
+    /// Counts of the named coverage events.
     pub coverage: Coverage,
-    /// Events, steps, frames.
+    /// Numbers of events, steps and frames.
     pub counts: Counts,
-    /// Operations asked for and answered with certainty.
+    /// Number of operations invoked, and number known to have been executed.
     pub operations: [usize; 2],
-    /// Simulated time.
+    /// Total simulated time.
     pub simulated: Duration,
-    /// How large the run was.
+    /// Measured size of the run.
     pub scale: Scale,
-    /// How its faults followed one another.
+    /// Whether faults occurred one at a time or overlapped.
     pub mode: Mode,
-    /// The trace, if it was asked for.
+    /// Trace lines, if tracing was enabled.
     pub trace: Vec<String>,
-    /// The mix, for people.
+    /// Human-readable description of the seed's mix.
     pub mix: String,
 }
 
-/// Runs one seed. A panic of a machine is an anomaly of kind `panic` (with unwinding; a release build aborts).
+/// Runs one seed.
+///
+/// A panic in a machine is reported as an anomaly of kind `panic` if the build unwinds. A release
+/// build aborts instead.
 #[must_use]
 pub fn run(entry: &Entry, seed: u64, overrides: &Overrides, is_traced: bool) -> Report {
     let mut system = (entry.make)();
@@ -59,7 +64,7 @@ pub fn run(entry: &Entry, seed: u64, overrides: &Overrides, is_traced: bool) -> 
         world.keep_trace();
     }
     let mut injector = Injector::new(&mix, prng.next_u64());
-    // What an earlier run left.
+    // Discard coverage left over from an earlier run on this thread.
     drop(coverage::take());
     let result = catch_unwind(AssertUnwindSafe(|| {
         system.build(&mut world, &mix);
@@ -136,7 +141,7 @@ fn advance(
     injector: &mut Injector,
     until: Moment,
 ) -> Result<(), Anomaly> {
-    // Those that a fault or its repair has stepped.
+    // First check the hosts that were stepped by a fault or its repair.
     let mut stepped = world.stepped().to_vec();
     stepped.iter().try_for_each(|&host| system.after_step(world, host))?;
     loop {

@@ -1,6 +1,8 @@
-//! How large a run was, and whether that is enough for its seed to count in a campaign.
+//! Measures the size of a run and decides whether it is large enough for its seed to count toward a
+//! test campaign.
 //!
-//! Everything is measured, not taken from the settings: clients that wait for answers ask for less than they were set to.
+//! Sizes are measured instead of taken from the settings, because clients that wait for replies
+//! issue fewer operations than configured.
 
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
@@ -14,34 +16,34 @@ use crate::time::SECOND;
 use crate::workload::GROUP_LEN;
 use crate::world::World;
 
-/// Nodes of a counted seed.
+/// Range of node counts for a seed to count.
 const NODES: RangeInclusive<usize> = 3..=7;
-/// Its least client operations a simulated second.
+/// Minimum number of client operations per simulated second.
 const RATE_MIN: u64 = 500;
-/// Its fewest keys.
+/// Minimum number of keys accessed.
 const KEYS_MIN: usize = 200;
-/// Its fewest slots with keys.
+/// Minimum number of slots that hold keys.
 const SLOTS_MIN: usize = 16;
-/// Its shortest time with faults.
+/// Minimum length of the fault injection period.
 const DURATION_MIN: Duration = Duration::from_secs(36);
 
-/// The size of one run.
+/// The measured size of one run.
 #[derive(Clone, Copy, Debug)]
 pub struct Scale {
-    /// Hosts of nodes.
+    /// Number of node hosts.
     pub nodes: usize,
-    /// Operations that clients invoked per simulated second, over the whole run.
+    /// Operations invoked per simulated second, averaged over the run.
     pub rate: u64,
-    /// Keys that these were about.
+    /// Number of distinct keys accessed.
     pub keys: usize,
-    /// Slots that the keys are in.
+    /// Number of slots that contain those keys.
     pub slots: usize,
-    /// Simulated time with faults.
+    /// Simulated length of the fault injection period.
     pub duration: Duration,
 }
 
 impl Scale {
-    /// Measures a run that has ended.
+    /// Measures a finished run.
     #[must_use]
     pub fn of(world: &World, mix: &Mix) -> Self {
         let records = world.history().records();
@@ -57,7 +59,7 @@ impl Scale {
         }
     }
 
-    /// The first requirement of a counted seed that is not met; `None`: the seed counts.
+    /// Returns the first size requirement that is not met, or `None` if the seed counts.
     #[must_use]
     pub fn shortfall(&self) -> Option<&'static str> {
         let requirements = [

@@ -1,7 +1,9 @@
-//! `seeds.txt`: seeds that once failed, or that show something rare; run by CI each time.
+//! Parses `seeds.txt`, the regression seeds that CI always runs. Each seed once failed or exercises
+//! a rare case.
 //!
-//! One per line: the system, the seed, then flags as on the command line (`--without`, `--duration-ms`, `--clients`, `--mode`).
-//! `#` begins a comment, which says why the seed is kept. Seeds of a flawed system must be caught.
+//! A line has the system, the seed and optional command-line flags (`--without`, `--duration-ms`,
+//! `--clients`, `--mode`). `#` starts a comment, which explains why the seed is listed. Seeds of a
+//! flawed system must fail.
 //!
 //! ```text
 //! register 17                        # a reset during a vote
@@ -11,22 +13,21 @@
 use crate::faults::{FaultKind, KindSet};
 use crate::swarm::{Mode, Overrides};
 
-/// A kept seed.
+/// One regression seed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Kept {
-    /// The system's name.
+    /// Name of the system.
     pub system: String,
-    /// The seed.
     pub seed: u64,
-    /// What is left out or fixed.
+    /// Overrides given by the line's flags.
     pub overrides: Overrides,
 }
 
-/// Reads a file of kept seeds.
+/// Parses a file of regression seeds.
 ///
 /// # Errors
 ///
-/// The number of the line that makes no sense, from 1, and why.
+/// Returns the 1-based number of the first invalid line and the reason.
 pub fn parse(text: &str) -> Result<Vec<Kept>, (usize, String)> {
     let mut kept = Vec::new();
     for (idx, line) in text.lines().enumerate() {
@@ -58,14 +59,14 @@ fn set(overrides: &mut Overrides, flag: &str, value: &str) -> Option<()> {
     Some(())
 }
 
-/// Kinds of faults by name, with commas between.
+/// Parses a comma-separated list of fault kinds.
 #[must_use]
 pub fn kinds(text: &str) -> Option<KindSet> {
     text.split(',')
         .try_fold(KindSet::default(), |set, name| Some(set.with(FaultKind::named(name)?)))
 }
 
-/// A mode by name: `one` or `chaos`.
+/// Parses a fault mode: `one` or `chaos`.
 #[must_use]
 pub fn mode(name: &str) -> Option<Mode> {
     match name {

@@ -1,8 +1,9 @@
-//! Replicated registers: systems to prove the simulator on, before it is trusted with Ringhold.
+//! Replicated registers that test the simulator and its checker.
 //!
-//! One protocol ([`node`]): three to seven nodes elect a leader by majority; it takes over the newest state of a majority,
-//! replicates every write to a majority before it answers, and reads under a lease. Each [`Flaw`] takes one rule away. The right
-//! one must pass every seed; each flawed one must be caught within few.
+//! All variants share one protocol ([`node`]). Three to seven nodes elect a leader by majority. The
+//! leader adopts the newest state among its voters, replicates every write to a majority before
+//! replying, and serves reads under a lease. Each [`Flaw`] removes one rule. The correct variant
+//! must pass every seed, and each flawed one must be caught within a few seeds.
 
 pub mod client;
 pub mod message;
@@ -23,30 +24,32 @@ use crate::system::{Entry, System};
 use crate::workload::{Source, Weights};
 use crate::world::World;
 
-/// The rule that a register breaks.
+/// A deliberate bug in the register protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flaw {
-    /// None.
+    /// The correct protocol.
     None,
-    /// Writes are answered before they are replicated.
+    /// Writes are acknowledged before they are replicated.
     AcksBeforeReplicating,
-    /// Any node answers reads from what it has.
+    /// Any node serves reads from its local state.
     ReadsAnywhere,
-    /// What is acknowledged to the leader was not synced: a restart forgets it.
+    /// Nodes acknowledge data without syncing it, so a restart can lose it.
     ForgetsUnsynced,
-    /// A node that hears no leader takes over with the nodes that it reaches, however few.
+    /// A node that loses the leader takes over with the nodes it can reach, even without a
+    /// majority.
     SplitBrain,
-    /// The lease is looked at in each tick, not at each read: after a pause it is believed to be held.
+    /// The lease is checked on each tick instead of each read, so it still appears valid after a
+    /// pause.
     StaleLease,
 }
 
-/// A register as a system.
+/// A replicated register as a system under test.
 #[derive(Debug)]
 pub struct Register {
     flaw: Flaw,
 }
 
-/// All registers.
+/// The register systems that `--system` can select.
 pub const ENTRIES: [Entry; 6] = [
     Entry {
         name: "register",
@@ -86,7 +89,7 @@ pub const ENTRIES: [Entry; 6] = [
     },
 ];
 
-/// What clients ask for.
+/// Operation mix of the clients.
 const WEIGHTS: Weights = Weights {
     get: 45,
     get_many: 0,
@@ -118,7 +121,7 @@ fn common_profile() -> Profile {
 impl System for Register {
     fn profile(&self) -> Profile {
         let common = common_profile();
-        // What random mixes meet too seldom has a swarm of its own.
+        // Flaws that random mixes rarely expose get a narrower profile.
         match self.flaw {
             Flaw::ForgetsUnsynced => Profile {
                 nodes: [3, 3],

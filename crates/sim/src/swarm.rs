@@ -1,7 +1,9 @@
-//! Each seed has a mix of its own: which kinds of faults it has at all, how many, how long; how large the world is.
+//! Derives each seed's *mix*: which fault kinds occur, how often and for how long, and the size of
+//! the cluster and workload.
 //!
-//! Swarm testing (Groce, Zhang, Eide, Chen, Regehr, ISSTA 2012): a run that leaves most features out finds more than one that has
-//! a little of everything, because features hide each other's bugs.
+//! This is swarm testing (Groce, Zhang, Eide, Chen and Regehr, ISSTA 2012). Runs that omit most
+//! features find more bugs than runs with a little of everything, because features mask each
+//! other's bugs.
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
@@ -10,67 +12,67 @@ use crate::faults::{FaultKind, KindSet};
 use crate::time::{MILLISECOND, Moment, nanos};
 use crate::world::WorldProfile;
 
-/// How faults follow one another.
+/// Whether faults may overlap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
-    /// A new fault only after the system healed from the one before.
+    /// A fault starts only after the system has healed from the previous one.
     OneAtATime,
-    /// Faults overlap.
+    /// Faults start at random times and overlap.
     Chaos,
 }
 
-/// What a system may be exposed to: the ranges that mixes are drawn from.
+/// The ranges from which the mixes of a system are drawn.
 #[derive(Clone, Copy, Debug)]
 pub struct Profile {
-    /// Fewest and most nodes.
+    /// Minimum and maximum number of nodes.
     pub nodes: [u32; 2],
-    /// Fewest and most clients.
+    /// Minimum and maximum number of clients.
     pub clients: [u32; 2],
-    /// Fewest and most keys.
+    /// Minimum and maximum number of keys.
     pub keys: [u32; 2],
-    /// Operations per simulated second of all clients together, if answers are quick.
+    /// Total operations per simulated second across all clients, assuming fast replies.
     pub operations_per_second: u32,
-    /// How faults follow one another; `None`: that is drawn.
+    /// A fixed fault mode, or `None` to choose one at random.
     pub mode: Option<Mode>,
-    /// Kinds of faults within the system's promises.
+    /// Fault kinds that the system must tolerate.
     pub kinds: KindSet,
-    /// Simulated time with faults.
+    /// Simulated length of the fault injection period.
     pub duration: Duration,
-    /// After all faults are repaired the system is healed within this time.
+    /// Maximum time for the system to heal after all faults are repaired.
     pub heal_max: Duration,
-    /// The longest fault.
+    /// Maximum duration of a fault.
     pub fault_length_max: Duration,
 }
 
-/// What is left out or fixed by hand: for repeating and minimizing.
+/// Manual changes to a seed's mix, used to reproduce and minimize failures.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Overrides {
-    /// Kinds that are left out.
+    /// Fault kinds to disable.
     pub without: KindSet,
-    /// Simulated time with faults, in milliseconds.
+    /// Length of the fault injection period, in simulated milliseconds.
     pub duration_ms: Option<u64>,
     /// Number of clients.
     pub clients: Option<u32>,
-    /// How faults follow one another.
+    /// Fault mode.
     pub mode: Option<Mode>,
 }
 
-/// One seed's mix.
+/// The parameters drawn for one seed.
 #[derive(Clone, Debug)]
 pub struct Mix {
-    /// The seed, for what a system draws itself.
+    /// The seed, from which a system derives its own random choices.
     pub seed: u64,
-    /// How faults follow one another.
+    /// Fault mode.
     pub mode: Mode,
-    /// The kinds that occur.
+    /// Enabled fault kinds.
     pub kinds: KindSet,
     /// Mean time between two faults.
     pub fault_gap: Duration,
-    /// The longest fault.
+    /// Maximum duration of a fault.
     pub fault_length_max: Duration,
     /// See [`Profile::heal_max`].
     pub heal_max: Duration,
-    /// Simulated time with faults.
+    /// Simulated length of the fault injection period.
     pub duration: Duration,
     /// Number of nodes.
     pub nodes: u32,
@@ -80,22 +82,22 @@ pub struct Mix {
     pub keys: u32,
     /// Mean time between two operations of one client.
     pub think: Duration,
-    /// Rates of the hosts' clocks are drawn from ±4 %; otherwise all run true.
+    /// Whether host clocks start with a random drift of up to ±4% instead of none.
     pub has_bad_clocks: bool,
-    /// The world without faults.
+    /// Behavior of the network, ticks and disks in the absence of faults.
     pub world: WorldProfile,
 }
 
-/// Faults do not begin before this.
+/// Earliest time at which a fault is injected.
 pub(crate) const CALM_START: Moment = Moment(300 * MILLISECOND);
 
 impl Mix {
-    /// Draws the mix of a seed. Overrides change nothing else that is drawn.
+    /// Draws the mix of a seed. An override does not affect any other random choice.
     #[must_use]
     pub fn draw(seed: u64, profile: &Profile, overrides: &Overrides) -> Self {
         let mut prng = Prng::new(seed ^ 0x5377_6172_6D00_0000);
         let mode = if prng.chance(1, 2) { Mode::OneAtATime } else { Mode::Chaos };
-        // One seed in eight has a single kind; the others have each kind with a chance of their own.
+        // Each seed enables every kind with the same probability, between 10% and 80%.
         let share = 1 + prng.below(8);
         let mut kinds = KindSet::default();
         let own = KindSet::of(&[FaultKind::Own]);
@@ -104,7 +106,8 @@ impl Mix {
                 kinds = kinds.with(kind);
             }
         }
-        // Drawn apart: without it a seed is what it is for a system that has nothing of its own.
+        // Use a separate generator, so that supporting `Own` does not change the rest of a seed's
+        // mix.
         if profile.kinds.has(FaultKind::Own) && Prng::new(seed ^ 0x4F77_6E00).chance(1, 2) {
             kinds = kinds.with(FaultKind::Own);
         }

@@ -1,4 +1,5 @@
-//! A system under test: builds its hosts, says what it promises, checks what only it knows.
+//! The interface of a system under test, which builds its hosts, declares the faults it tolerates
+//! and checks its own invariants.
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
@@ -9,93 +10,103 @@ use crate::machine::HostId;
 use crate::swarm::{Mix, Profile};
 use crate::world::World;
 
-/// One run's system under test. Its clients record their operations through
-/// [`Output::Invoked`](crate::machine::Output::Invoked), so their histories are checked without its doing.
+/// The system under test in one run.
+///
+/// Its clients record their operations with [`Output::Invoked`](crate::machine::Output::Invoked),
+/// and the runner checks the resulting history.
 pub trait System {
-    /// What it may be exposed to.
+    /// Returns the ranges of sizes and faults to test the system with.
     fn profile(&self) -> Profile;
 
-    /// Adds nodes, then clients; a machine's seed comes from its host.
+    /// Adds the nodes and then the clients. Each machine gets its seed from its host.
     fn build(&mut self, world: &mut World, mix: &Mix);
 
-    /// Whether it has overcome all faults: every part serves, with full redundancy.
+    /// Returns whether the system has recovered from all faults and is serving with full
+    /// redundancy.
     fn is_healed(&self, world: &World) -> bool;
 
-    /// The node whose failure matters most now: every second fault strikes it.
+    /// Returns the node whose failure would matter most now. Half of all faults target it.
     fn favourite(&self, world: &World) -> Option<HostId> {
         let _: &World = world;
         None
     }
 
-    /// Checks after each step of a machine; cheap.
+    /// Runs cheap checks after each step of a machine.
     ///
     /// # Errors
     ///
-    /// What must not happen.
+    /// Returns the violation found.
     fn after_step(&mut self, world: &World, host: HostId) -> Result<(), Anomaly> {
         let _: (&World, HostId) = (world, host);
         Ok(())
     }
 
-    /// Looks at all hosts at once, every 20 ms: checks that cost too much for each step, and what it steers. `is_calm`: no fault was under way since the last call.
+    /// Inspects all hosts every 20 ms, to run checks that are too expensive for every step and to
+    /// steer the run.
+    ///
+    /// `is_calm` means that no fault has been active since the previous call.
     ///
     /// # Errors
     ///
-    /// What must not be.
+    /// Returns the violation found.
     fn sample(&mut self, world: &mut World, is_calm: bool) -> Result<(), Anomaly> {
         let _: (&mut World, bool) = (world, is_calm);
         Ok(())
     }
 
-    /// Checks at the end, when it has healed and clients have gone on for a while.
+    /// Runs the final checks, after the system has healed and clients have run for a little longer.
     ///
     /// # Errors
     ///
-    /// What must not be.
+    /// Returns the violation found.
     fn at_end(&mut self, world: &World) -> Result<(), Anomaly> {
         let _: &World = world;
         Ok(())
     }
 
-    /// Lets [`FaultKind::Own`](crate::faults::FaultKind::Own) happen: its number; `None` if it cannot now.
+    /// Starts a system-specific fault ([`FaultKind::Own`](crate::faults::FaultKind::Own)). Returns
+    /// its number, or `None` if it is not possible now.
     fn own_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
         let _: (&mut World, &mut Prng) = (world, prng);
         None
     }
 
-    /// Lets a fault of its own happen that this seed is to have for certain, in place of a drawn one: its number; `None` if none is due.
+    /// Starts a system-specific fault that is planned for this seed, instead of a random fault.
+    /// Returns its number, or `None` if none is due.
     fn planned_fault(&mut self, world: &mut World, prng: &mut Prng) -> Option<u32> {
         let _: (&mut World, &mut Prng) = (world, prng);
         None
     }
 
-    /// How long the first part of the fault of this number takes; `None`: that is drawn.
+    /// Returns the duration of the first phase of a system-specific fault, or `None` for a random
+    /// duration.
     fn own_length(&self, fault: u32) -> Option<Duration> {
         let _: u32 = fault;
         None
     }
 
-    /// Ends the fault of this number, or lets its next part begin: how long that takes.
+    /// Ends the current phase of a system-specific fault. Returns the duration of the next phase,
+    /// or `None` if the fault is over.
     fn own_repair(&mut self, world: &mut World, fault: u32) -> Option<Duration> {
         let _: (&mut World, u32) = (world, fault);
         None
     }
 
-    /// Events that must happen in a share of the seeds.
+    /// Returns the events that must occur in a minimum share of the seeds.
     fn minimums(&self) -> &'static [Minimum] {
         &[]
     }
 }
 
-/// A system that can be run by name.
+/// A system that can be selected by name.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry {
-    /// Its name on the command line.
+    /// Name on the command line.
     pub name: &'static str,
-    /// What it is, in one line.
+    /// One-line description.
     pub about: &'static str,
-    /// Whether no seed may show an anomaly; a flawed one must show some.
+    /// Whether every seed must pass. A deliberately flawed system must fail some seeds.
     pub is_right: bool,
-    /// Makes it, once per seed.
+    /// Creates the system, once per seed.
     pub make: fn() -> Box<dyn System>,
 }

@@ -1,4 +1,4 @@
-//! Facts about the models.
+//! Tests of the simulator itself.
 
 mod models;
 mod registers;

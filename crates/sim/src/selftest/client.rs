@@ -1,7 +1,7 @@
-//! A client of a register: one operation at a time, to the node that it takes for the leader.
+//! A register client that sends one operation at a time to the presumed leader.
 //!
-//! An operation whose request was sent and not answered is in doubt and never sent again; one that was turned away is tried again
-//! elsewhere until its deadline.
+//! An operation that was sent but got no reply is in doubt and is never resent. A rejected
+//! operation is retried on another node until its deadline.
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
@@ -13,14 +13,15 @@ use crate::selftest::node::PORT_CLIENT;
 use crate::time::nanos;
 use crate::workload::Source;
 
-/// How long a client waits for an answer.
+/// Timeout of an operation.
 const DEADLINE: Duration = Duration::from_millis(400);
-/// One in so many operations goes to any node, as from a client that does not know the leader yet: a deposed one gets requests too.
+/// One operation in this many goes to a random node, as from a new client, so that deposed leaders
+/// also get requests.
 const STRAY: u64 = 10;
-/// How long after it was turned away, or its dial failed, it tries again.
+/// Delay before a retry after a rejection or a failed connection attempt.
 const RETRY: Duration = Duration::from_millis(10);
 
-/// The operation under way.
+/// The operation in flight.
 #[derive(Debug)]
 struct Current {
     call: u32,
@@ -31,7 +32,7 @@ struct Current {
     is_sent: bool,
 }
 
-/// The machine.
+/// The state machine of a register client.
 #[derive(Debug)]
 pub struct Client {
     prng: Prng,
@@ -49,7 +50,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client that asks what `source` says, `think` apart on average.
+    /// Creates a client that runs the operations from `source` with a mean pause of `think`.
     #[must_use]
     pub fn new(seed: u64, source: Source, nodes: u32, think: Duration) -> Self {
         Self {
@@ -99,7 +100,7 @@ impl Client {
         self.attempt(out);
     }
 
-    /// Sends the request, or dials so that it can be sent.
+    /// Sends the request, or opens a connection first if there is none.
     fn attempt(&mut self, out: &mut Outputs) {
         let Some(conn) = self.conn else {
             let conn = ConnId(self.conn_next);
@@ -153,7 +154,7 @@ impl Client {
     fn answered(&mut self, response: Response, now: Instant, out: &mut Outputs) {
         let Some(current) = &mut self.current else { return };
         if current.call != response.call {
-            return; // of a call that was given up
+            return; // late response to an abandoned call
         }
         let is_applied = match response.status {
             Status::Done => true,

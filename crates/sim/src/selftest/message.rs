@@ -1,70 +1,68 @@
-//! What registers say to each other and to clients, as bytes.
+//! The wire format of the register's peer and client messages.
 //!
-//! Little-endian numbers one after another behind a kind; the simulation is the only sender, so what does not parse is a
-//! mistake of ours and a panic.
+//! A message is a sequence of little-endian numbers, one of which gives its kind. Only the
+//! simulation sends these messages, so a parse error is a bug and panics.
 
 use crate::selftest::state::{Effect, Stamp, State};
 
-/// Between nodes.
+/// A message between nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Peer {
-    /// A candidate asks for a vote.
+    /// A candidate requests a vote.
     Vote,
-    /// A vote, and all that the voter has.
+    /// Grants a vote and carries the voter's full state.
     Voted(State),
-    /// A leader's whole state.
+    /// A snapshot of the leader's full state.
     Whole(State),
-    /// A leader's next operation.
+    /// The leader's next operation.
     Apply(Stamp, Vec<Effect>),
-    /// Everything up to this is durable here.
+    /// Acknowledges that everything up to this stamp is durable on the sender.
     Applied(Stamp),
-    /// The message was of an earlier term, or does not follow this.
+    /// Rejects a message that has an old term or does not follow this stamp.
     Refused(Stamp),
-    /// A leader lives; numbered.
+    /// A numbered heartbeat from the leader.
     Heartbeat(u64),
-    /// The answer to it.
+    /// Acknowledges the heartbeat with this number.
     Heard(u64),
 }
 
-/// A message between nodes with its envelope.
+/// A peer message with its sender and term.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// Who sends.
+    /// ID of the sending node.
     pub from: u32,
     /// The sender's term.
     pub term: u32,
-    /// What.
     pub message: Peer,
 }
 
-/// From a client.
+/// A request from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Request {
-    /// The client's number for it.
+    /// Call number chosen by the client.
     pub call: u32,
-    /// What is asked for.
     pub command: Command,
 }
 
-/// What a client asks for.
+/// A client command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Read a key.
+    /// Reads a key.
     Get(u32),
-    /// Delete a key.
+    /// Deletes a key.
     Delete(u32),
-    /// Add one.
+    /// Increments a key.
     Incr(u32),
-    /// Write if the version is this.
+    /// Writes a key if it has the expected version. The fields are key, version and value.
     Cas(u32, u64, u64),
-    /// Write keys.
+    /// Writes one or more keys.
     Set(Vec<(u32, u64)>),
-    /// Write a key that dies after so many milliseconds.
+    /// Writes a key with a TTL. The fields are key, value and TTL in milliseconds.
     SetFor(u32, u64, u64),
 }
 
 impl Command {
-    /// Its first key.
+    /// Returns the command's first key.
     #[must_use]
     pub fn key(&self) -> u32 {
         match self {
@@ -78,12 +76,11 @@ impl Command {
     }
 }
 
-/// To a client.
+/// A response to a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Response {
-    /// The client's number.
+    /// Call number of the request.
     pub call: u32,
-    /// What came of it.
     pub status: Status,
     /// See [`crate::history::Reply`].
     pub value: u64,
@@ -93,39 +90,39 @@ pub struct Response {
     pub generation: u64,
 }
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Status {
-    /// Executed.
+    /// The command was executed.
     Done,
-    /// Executed, the condition was false.
+    /// The command was executed, but its condition was false.
     Refused,
-    /// Not executed here: ask the node whose number is in `value`, if below `u64::MAX`.
+    /// Not executed on this node. `value` holds the leader's ID, or `u64::MAX` if it is unknown.
     NotLeader,
-    /// May have been executed.
+    /// The command may or may not have been executed.
     InDoubt,
 }
 
-/// Appends numbers.
+/// Appends numbers in little-endian order.
 pub(crate) fn put(out: &mut Vec<u8>, numbers: &[u64]) {
     for number in numbers {
         out.extend_from_slice(&number.to_le_bytes());
     }
 }
 
-/// Reads numbers.
+/// A cursor over encoded numbers.
 #[derive(Debug)]
 pub(crate) struct Numbers<'a>(pub(crate) &'a [u8]);
 
 impl Numbers<'_> {
-    /// The next number, if there is one.
+    /// Reads the next number, or returns `None` at the end.
     pub(crate) fn next(&mut self) -> Option<u64> {
         let (word, rest) = self.0.split_first_chunk()?;
         self.0 = rest;
         Some(u64::from_le_bytes(*word))
     }
 
-    /// The next number, which is there and small.
+    /// Reads the next number, which must exist and fit in a `u32`.
     pub(crate) fn small(&mut self) -> u32 {
         self.next().and_then(|number| u32::try_from(number).ok()).expect("a small number follows")
     }
@@ -136,7 +133,7 @@ impl Numbers<'_> {
 }
 
 impl Envelope {
-    /// Writes it.
+    /// Appends the encoded message to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put(out, &[u64::from(self.from), u64::from(self.term)]);
         match &self.message {
@@ -160,11 +157,11 @@ impl Envelope {
         }
     }
 
-    /// Reads one.
+    /// Decodes a peer message.
     ///
     /// # Panics
     ///
-    /// When the bytes are not one.
+    /// Panics if `bytes` is malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         let mut numbers = Numbers(bytes);
@@ -188,7 +185,7 @@ impl Envelope {
 }
 
 impl Request {
-    /// Writes it, behind its length.
+    /// Appends the request to `out` with a length prefix.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut numbers = vec![u64::from(self.call)];
         match &self.command {
@@ -210,11 +207,11 @@ impl Request {
         put(out, &numbers);
     }
 
-    /// Reads one without its length.
+    /// Decodes a request whose length prefix has been removed.
     ///
     /// # Panics
     ///
-    /// When the bytes are not one.
+    /// Panics if `bytes` is malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         let mut numbers = Numbers(bytes);
@@ -239,7 +236,7 @@ impl Request {
 }
 
 impl Response {
-    /// Writes it, behind its length.
+    /// Appends the response to `out` with a length prefix.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let status = match self.status {
             Status::Done => 0,
@@ -250,11 +247,11 @@ impl Response {
         put(out, &[5, u64::from(self.call), status, self.value, self.version, self.generation]);
     }
 
-    /// Reads one without its length.
+    /// Decodes a response whose length prefix has been removed.
     ///
     /// # Panics
     ///
-    /// When the bytes are not one.
+    /// Panics if `bytes` is malformed.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Self {
         let mut numbers = Numbers(bytes);
@@ -271,7 +268,7 @@ impl Response {
     }
 }
 
-/// Takes the next whole message out of a stream's bytes: its length in numbers stands before it.
+/// Removes the next complete message from `stream`. The length prefix counts 8-byte numbers.
 #[must_use]
 pub fn next_message(stream: &mut Vec<u8>) -> Option<Vec<u8>> {
     let numbers = Numbers(stream).next()?;

@@ -1,18 +1,23 @@
 //! One node of a replicated register.
 //!
 //! ```text
-//!   follower ── no leader heard ──▶ candidate ── votes of a majority ──▶ leader, not serving ── its state is on a majority ──▶ serving
-//!      ▲                               │                                        │                                          │
-//!      └─────── a message of a later term, or of a leader of this one ──────────┴──────────────────────────────────────────┘
+//!   follower ── timeout ──▶ candidate ── majority votes ──▶ leader ── state committed ──▶ serving
+//!      ▲                        │                             │                              │
+//!      └────────────────────────┴─────────────────────────────┴──────────────────────────────┘
+//!                    a message with a later term, or from a leader of this term
 //! ```
 //!
-//! - A vote promises to follow no leader of an earlier term, and brings the voter's whole state; the candidate takes over the newest.
-//! - A write is answered when a majority has synced it; a read sees all writes and waits for those to be on a majority.
-//! - A follower that hears a heartbeat votes for nobody for [`GRANT`]; the leader reads for [`LEASE`] after it *sent* the heartbeat
-//!   that a majority answered. A node that starts has forgotten whom it heard, so it first waits as long.
-//! - Nothing is said about what is on the disk before it is synced there.
+//! - A vote is a promise to reject leaders of earlier terms. It carries the voter's full state, and
+//!   the candidate adopts the newest state it receives.
+//! - A write is acknowledged once a majority has synced it. A read sees all writes and waits until
+//!   they are committed.
+//! - After a heartbeat, a follower refuses to vote for [`GRANT`]. The leader may serve reads for
+//!   [`LEASE`] after it *sent* a heartbeat that a majority acknowledged. A restarted node does not
+//!   remember its last heartbeat, so it first waits for [`GRANT`].
+//! - A node sends no message that depends on disk state until that state is synced.
 //!
-//! Invariant: a leader of a term is chosen by a majority that has promised that term, so there is one at most.
+//! Invariant: each term has at most one leader, because a leader needs a majority's promise for
+//! that term.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -26,46 +31,46 @@ use crate::selftest::Flaw;
 use crate::selftest::message::{Command, Envelope, Peer, Request, Response, Status, next_message};
 use crate::selftest::state::{Effect, LogRecord, Stamp, State};
 
-/// Where nodes send operations and votes.
+/// Port for operations and votes between nodes.
 pub const PORT_DATA: u16 = 1;
-/// Where nodes send heartbeats, as datagrams.
+/// Port for heartbeats, which are datagrams.
 pub const PORT_BEAT: u16 = 2;
-/// Where clients ask.
+/// Port for client requests.
 pub const PORT_CLIENT: u16 = 3;
 
-/// How long a follower that heard a heartbeat votes for nobody.
+/// Time after a heartbeat during which a follower refuses to vote.
 pub const GRANT: Duration = Duration::from_millis(110);
-/// How long after sending a heartbeat its leader may read.
+/// Time after sending a heartbeat during which the leader may serve reads.
 pub const LEASE: Duration = Duration::from_millis(100);
-/// Between two heartbeats.
+/// Interval between heartbeats.
 const BEAT: Duration = Duration::from_millis(30);
-/// The shortest time without a leader until a node stands for election; up to twice as long.
+/// Minimum election timeout in nanoseconds. The actual timeout is random, up to twice this.
 const ELECTION_NANOS: u64 = 200_000_000;
-/// A peer that does not have everything gets the whole state again after this time.
+/// Time after which a lagging peer is sent another snapshot.
 const WHOLE_AGAIN: Duration = Duration::from_millis(300);
-/// Answers that wait for replication; above, requests are turned away.
+/// Maximum number of responses waiting for replication. Further requests are rejected.
 const GATED_MAX: usize = 4096;
-/// Heartbeats whose answer still counts.
+/// Number of recent heartbeats whose acknowledgment still extends the lease.
 const BEATS_MAX: usize = 16;
 const LOG: &str = "log";
 
-/// What a node is in its term.
+/// A node's role in its current term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// Follows.
+    /// Follows a leader, or waits for one.
     Follower,
-    /// Stands for election.
+    /// Is requesting votes.
     Candidate,
-    /// Was elected.
+    /// Has won the election.
     Leader,
 }
 
-/// Another node, as this one sees it.
+/// This node's state for one peer.
 #[derive(Clone, Debug, Default)]
 struct Link {
     data: Dial,
     beat: Dial,
-    /// It follows operation by operation since the whole state was sent on this connection.
+    /// Whether a snapshot was sent on the current connection, so that single operations can follow.
     is_streaming: bool,
     whole_sent: Instant,
     matched: Stamp,
@@ -73,14 +78,14 @@ struct Link {
     heard: Instant,
 }
 
-/// An own connection to a peer.
+/// An outgoing connection to a peer.
 #[derive(Clone, Copy, Debug, Default)]
 struct Dial {
     conn: Option<ConnId>,
     is_open: bool,
 }
 
-/// An answer that waits until an operation is on a majority.
+/// A response held until an operation is committed on a majority.
 #[derive(Clone, Copy, Debug)]
 struct Gated {
     stamp: Stamp,
@@ -89,7 +94,7 @@ struct Gated {
     is_write: bool,
 }
 
-/// What waits for a sync.
+/// An action that waits for a disk sync.
 #[derive(Clone, Copy, Debug)]
 enum Deferred {
     Applied { to: u32, term: u32, stamp: Stamp },
@@ -98,7 +103,7 @@ enum Deferred {
     Own { term: u32, stamp: Stamp },
 }
 
-/// The machine.
+/// The state machine of a register node.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "facts that are independent of one another")]
 pub struct Node {
@@ -133,7 +138,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// The node of a host; nodes are hosts `0..nodes`.
+    /// Creates a node from its host's disk. The nodes are hosts `0..nodes`.
     #[must_use]
     pub fn new(birth: &Birth<'_>, nodes: u32, flaw: Flaw) -> Self {
         let log = birth.disk.read(LOG);
@@ -170,25 +175,25 @@ impl Node {
         }
     }
 
-    /// What it is.
+    /// Returns the node's role.
     #[must_use]
     pub fn role(&self) -> Role {
         self.role
     }
 
-    /// Its term.
+    /// Returns the node's current term.
     #[must_use]
     pub fn term(&self) -> u32 {
         self.term
     }
 
-    /// Whether its disk holds what it started from, and it takes part.
+    /// Returns whether the node has persisted its recovered state and takes part in the protocol.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         self.is_ready
     }
 
-    /// Whether it is a leader whose state is on a majority.
+    /// Returns whether the node is a leader whose initial state is committed on a majority.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         self.role == Role::Leader && self.commit >= Stamp::new(self.term, 0)
@@ -208,7 +213,7 @@ impl Node {
         majority
     }
 
-    // --- start, ticks, disk ---
+    // --- startup, ticks and disk ---
 
     fn started(&mut self, out: &mut Outputs) {
         if !self.is_readable {
@@ -220,7 +225,7 @@ impl Node {
         out.push(Output::Listen { port: PORT_CLIENT, framing: Framing::Stream });
         self.granted_until = self.now.after(GRANT);
         self.restart_election_clock();
-        // One record instead of the log: cuts a torn tail away.
+        // Compact the log into a snapshot, which also removes any torn tail.
         let mut bytes = out.buffer();
         LogRecord::Term(self.term).encode(&mut bytes);
         LogRecord::Whole(self.state.clone()).encode(&mut bytes);
@@ -264,7 +269,7 @@ impl Node {
         self.after_sync(after, out);
     }
 
-    /// Does something when all that was appended so far is durable.
+    /// Runs `after` once everything appended so far is durable.
     fn after_sync(&mut self, after: Deferred, out: &mut Outputs) {
         if self.flaw == Flaw::ForgetsUnsynced {
             self.run_deferred(after, out);
@@ -314,7 +319,7 @@ impl Node {
                 self.durable = self.durable.max(stamp);
                 self.advance(out);
             }
-            // Of a term that is over.
+            // The action belongs to an earlier term.
             Deferred::Applied { .. }
             | Deferred::Vote { .. }
             | Deferred::Stand { .. }
@@ -375,7 +380,7 @@ impl Node {
         self.send_beats(out);
     }
 
-    /// Follows a later term; what waits for replication is in doubt.
+    /// Becomes a follower in a later term. Writes that wait for replication become in doubt.
     fn follow(&mut self, term: u32, out: &mut Outputs) {
         self.term = term;
         self.become_follower(out);
@@ -538,7 +543,7 @@ impl Node {
 
     fn take_whole(&mut self, from: u32, state: State, out: &mut Outputs) {
         let (term, stamp) = (self.term, state.stamp);
-        // An older one comes late, over a connection that was reset since.
+        // An older snapshot can arrive late, over a connection that has since been reset.
         if stamp > self.state.stamp {
             self.state = state;
             let record = LogRecord::Whole(self.state.clone());
@@ -614,7 +619,8 @@ impl Node {
         if !is_read {
             self.replicate(effects, out);
         }
-        // A read waits for the last write of the key it saw; of a missing key, for everything.
+        // A read waits until the key's last write is committed. If the key is missing, it waits for
+        // all writes.
         let is_seen = is_read && response.version > 0;
         let stamp = if is_seen { Stamp(response.version) } else { self.state.stamp };
         let response = if is_read { response } else { Response { version: stamp.0, ..response } };
@@ -626,7 +632,7 @@ impl Node {
         }
     }
 
-    /// What a command answers and does to the present state.
+    /// Computes a command's response and effects against the current state.
     fn evaluate(&self, call: u32, command: &Command) -> (Response, Vec<Effect>) {
         let found = |key: &u32| self.state.entries.get(key).copied().unwrap_or((0, 0));
         let answer =
@@ -732,7 +738,7 @@ impl Machine for Node {
                 }
             }
             Input::Synced(id) => self.synced(id, out),
-            // What is on the disk is unknown now: begin again from what can be read.
+            // The disk contents are now unknown, so restart and recover from what can be read.
             Input::DiskFailed(_) => out.push(Output::Exit),
         }
     }

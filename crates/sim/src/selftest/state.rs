@@ -1,39 +1,40 @@
-//! What a register holds, and its log: records of numbers with a check sum, so that a torn tail shows.
+//! The state of a register and its log. Log records have a checksum, so that a torn tail is
+//! detected.
 
 use std::collections::BTreeMap;
 
 use crate::digest::Digest;
 use crate::selftest::message::{Numbers, put};
 
-/// The place of an operation: term and number within the term. The later one is the newer state.
+/// The position of an operation: its term and its number within the term. A greater stamp means a
+/// newer state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp(pub u64);
 
 impl Stamp {
-    /// The place `number` of a term.
+    /// Creates the stamp of operation `number` in `term`.
     #[must_use]
     pub fn new(term: u32, number: u32) -> Self {
         Self(u64::from(term) << 32 | u64::from(number))
     }
 
-    /// The next place of the same term.
+    /// Returns the next stamp in the same term.
     #[must_use]
     pub fn next(self) -> Self {
         Self(self.0 + 1)
     }
 }
 
-/// What an operation does to a key.
+/// The change that an operation makes to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Effect {
-    /// The key.
     pub key: u32,
-    /// Its new value; 0: deleted.
+    /// The new value, or 0 to delete the key.
     pub value: u64,
 }
 
 impl Effect {
-    /// Writes some, behind their number.
+    /// Appends a list of effects to `out`, prefixed with their count.
     pub fn encode(effects: &[Self], out: &mut Vec<u8>) {
         put(out, &[effects.len() as u64]);
         for effect in effects {
@@ -49,17 +50,17 @@ impl Effect {
     }
 }
 
-/// Everything a register knows of its keys.
+/// The full state of a register.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct State {
-    /// The last operation in it.
+    /// Stamp of the last applied operation.
     pub stamp: Stamp,
     /// Value and version of each key.
     pub entries: BTreeMap<u32, (u64, u64)>,
 }
 
 impl State {
-    /// Applies an operation; its stamp is the version of what it writes.
+    /// Applies an operation. Its stamp becomes the version of the keys that it writes.
     pub fn apply(&mut self, stamp: Stamp, effects: &[Effect]) {
         self.stamp = stamp;
         for effect in effects {
@@ -71,7 +72,7 @@ impl State {
         }
     }
 
-    /// Writes it.
+    /// Appends the encoded state to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         put(out, &[self.stamp.0, self.entries.len() as u64]);
         for (&key, &(value, version)) in &self.entries {
@@ -91,22 +92,22 @@ impl State {
     }
 }
 
-/// One entry of the log.
+/// One record of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogRecord {
-    /// Promised to no leader of an earlier term.
+    /// A promise to reject leaders of terms before this one.
     Term(u32),
-    /// An operation.
+    /// One applied operation.
     Apply(Stamp, Vec<Effect>),
-    /// Everything so far.
+    /// A snapshot of the full state.
     Whole(State),
 }
 
-/// Numbers before a record's own: their count and the check sum.
+/// Size of a record's header in 8-byte numbers: the body length and the checksum.
 const HEAD: usize = 2;
 
 impl LogRecord {
-    /// Appends the record.
+    /// Appends the encoded record to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         let mut body = Vec::new();
         match self {
@@ -124,7 +125,7 @@ impl LogRecord {
         out.extend_from_slice(&body);
     }
 
-    /// Reads a log up to its end or its torn tail: the promised term and the state.
+    /// Replays a log up to its end or torn tail. Returns the promised term and the state.
     #[must_use]
     pub fn replay(mut log: &[u8]) -> (u32, State) {
         let (mut term, mut state) = (0, State::default());
