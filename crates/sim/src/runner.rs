@@ -129,7 +129,7 @@ fn drive(
     let until = world.now().after(PROGRESS);
     advance(world, system, injector, until)?;
     if mix.clients > 0 && world.history().done_count() == before {
-        let text = format!("no answer within {PROGRESS:?} after the system healed");
+        let text = format!("no operation completed within {PROGRESS:?} after the system healed");
         return Err(Anomaly { kind: "no-progress", text });
     }
     system.at_end(world)
@@ -161,7 +161,7 @@ fn advance(
 }
 
 fn not_healed(mix: &Mix) -> Anomaly {
-    let text = format!("not healed {:?} after all faults were repaired", mix.heal_max);
+    let text = format!("the system did not heal within {:?} after all faults were repaired", mix.heal_max);
     Anomaly { kind: "not-healed", text }
 }
 

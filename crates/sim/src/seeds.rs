@@ -36,12 +36,12 @@ pub fn parse(text: &str) -> Result<Vec<Kept>, (usize, String)> {
         let Some(system) = words.next() else { continue };
         let fail = |why: &str| (idx + 1, why.to_owned());
         let seed = words.next().and_then(|word| word.parse().ok());
-        let seed = seed.ok_or_else(|| fail("a seed is a number"))?;
+        let seed = seed.ok_or_else(|| fail("expected a seed number"))?;
         let mut overrides = Overrides::default();
         while let Some(flag) = words.next() {
-            let value = words.next().ok_or_else(|| fail("a flag has a value"))?;
+            let value = words.next().ok_or_else(|| fail("missing value after a flag"))?;
             let is_known = set(&mut overrides, flag, value);
-            is_known.ok_or_else(|| fail(&format!("`{flag} {value}` is not known")))?;
+            is_known.ok_or_else(|| fail(&format!("invalid flag or value: `{flag} {value}`")))?;
         }
         kept.push(Kept { system: system.to_owned(), seed, overrides });
     }

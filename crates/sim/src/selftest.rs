@@ -53,7 +53,7 @@ pub struct Register {
 pub const ENTRIES: [Entry; 6] = [
     Entry {
         name: "register",
-        about: "majority writes, reads under a lease: nothing may be found",
+        about: "correct: writes go to a majority and reads use a lease",
         is_right: true,
         make: || Box::new(Register { flaw: Flaw::None }),
     },
@@ -65,13 +65,13 @@ pub const ENTRIES: [Entry; 6] = [
     },
     Entry {
         name: "register-reads-anywhere",
-        about: "flawed: reads from any node",
+        about: "flawed: serves reads from any node",
         is_right: false,
         make: || Box::new(Register { flaw: Flaw::ReadsAnywhere }),
     },
     Entry {
         name: "register-forgets",
-        about: "flawed: acknowledges what is not synced",
+        about: "flawed: acknowledges unsynced data",
         is_right: false,
         make: || Box::new(Register { flaw: Flaw::ForgetsUnsynced }),
     },
@@ -83,7 +83,7 @@ pub const ENTRIES: [Entry; 6] = [
     },
     Entry {
         name: "register-stale-lease",
-        about: "flawed: believes in its lease after a pause",
+        about: "flawed: uses an expired lease after a pause",
         is_right: false,
         make: || Box::new(Register { flaw: Flaw::StaleLease }),
     },
@@ -195,7 +195,7 @@ impl System for Register {
         for other in rivals {
             let rival = world.host(other).machine::<Node>();
             if rival.is_some_and(|rival| is_leader(rival) && rival.term() == node.term()) {
-                let text = format!("{host} and {other} lead in term {}", node.term());
+                let text = format!("{host} and {other} are both leaders in term {}", node.term());
                 return Err(Anomaly { kind: "two-leaders", text });
             }
         }

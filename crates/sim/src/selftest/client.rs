@@ -233,7 +233,7 @@ fn command(operation: &Operation, version: u64) -> Command {
         Operation::Delete(key) => Command::Delete(key.0),
         Operation::Cas { key, value, .. } => Command::Cas(key.0, version, value.0),
         Operation::Incr(key) => Command::Incr(key.0),
-        Operation::GetMany(_) => unreachable!("registers are read one at a time"),
+        Operation::GetMany(_) => unreachable!("the register workload has no multi-key reads"),
         Operation::SetMany(pairs) => {
             Command::Set(pairs.iter().map(|&(key, value)| (key.0, value.0)).collect())
         }

@@ -124,11 +124,11 @@ impl Numbers<'_> {
 
     /// Reads the next number, which must exist and fit in a `u32`.
     pub(crate) fn small(&mut self) -> u32 {
-        self.next().and_then(|number| u32::try_from(number).ok()).expect("a small number follows")
+        self.next().and_then(|number| u32::try_from(number).ok()).expect("the message continues with a u32")
     }
 
     pub(crate) fn sure(&mut self) -> u64 {
-        self.next().expect("a number follows")
+        self.next().expect("the message continues with a number")
     }
 }
 
@@ -168,17 +168,17 @@ impl Envelope {
         let (from, term) = (numbers.small(), numbers.small());
         let message = match numbers.sure() {
             0 => Peer::Vote,
-            1 => Peer::Voted(State::decode(&mut numbers).expect("a state follows")),
-            2 => Peer::Whole(State::decode(&mut numbers).expect("a state follows")),
+            1 => Peer::Voted(State::decode(&mut numbers).expect("the message contains a state")),
+            2 => Peer::Whole(State::decode(&mut numbers).expect("the message contains a state")),
             3 => {
                 let stamp = Stamp(numbers.sure());
-                Peer::Apply(stamp, Effect::decode(&mut numbers).expect("effects follow"))
+                Peer::Apply(stamp, Effect::decode(&mut numbers).expect("the message contains effects"))
             }
             4 => Peer::Applied(Stamp(numbers.sure())),
             5 => Peer::Refused(Stamp(numbers.sure())),
             6 => Peer::Heartbeat(numbers.sure()),
             7 => Peer::Heard(numbers.sure()),
-            kind => panic!("a kind of message: {kind}"),
+            kind => panic!("unknown message kind {kind}"),
         };
         Self { from, term, message }
     }
@@ -229,7 +229,7 @@ impl Request {
                 Command::Set(pairs)
             }
             5 => Command::SetFor(numbers.small(), numbers.sure(), numbers.sure()),
-            kind => panic!("a kind of command: {kind}"),
+            kind => panic!("unknown command kind {kind}"),
         };
         Self { call, command }
     }
@@ -261,7 +261,7 @@ impl Response {
             1 => Status::Refused,
             2 => Status::NotLeader,
             3 => Status::InDoubt,
-            status => panic!("a status: {status}"),
+            status => panic!("unknown status {status}"),
         };
         let (value, version) = (numbers.sure(), numbers.sure());
         Self { call, status, value, version, generation: numbers.sure() }

@@ -105,7 +105,7 @@ enum Deferred {
 
 /// The state machine of a register node.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "facts that are independent of one another")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Node {
     id: u32,
     nodes: u32,
@@ -609,7 +609,7 @@ impl Node {
         let is_read = effects.is_empty();
         if self.flaw == Flaw::StaleLease && self.has_lease && !self.holds_lease() {
             out.cover("register.stale-lease");
-            out.note(|| "reads under a lease that is over".to_owned());
+            out.note(|| "serves a read under an expired lease".to_owned());
         }
         let is_blind = is_read && !is_free_read && !self.may_read();
         if is_blind || self.gated.len() >= GATED_MAX {
@@ -662,7 +662,7 @@ impl Node {
                 let effects = pairs.iter().map(|&(key, value)| Effect { key, value }).collect();
                 (answer(Status::Done, 0, 0), effects)
             }
-            Command::SetFor(..) => unreachable!("registers keep their values for ever"),
+            Command::SetFor(..) => unreachable!("the register workload has no TTLs"),
         }
     }
 
