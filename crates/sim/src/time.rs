@@ -1,4 +1,4 @@
-//! True time: what the world runs by and no machine sees.
+//! True time: the simulator's global clock, which no machine can read.
 
 use ringhold_types::time::Duration;
 
@@ -7,32 +7,32 @@ pub const MILLISECOND: u64 = 1_000_000;
 /// One second, in nanoseconds.
 pub const SECOND: u64 = 1000 * MILLISECOND;
 
-/// A moment of true time, in nanoseconds since the world began.
+/// A point in true time, in nanoseconds since the start of the simulation.
 ///
-/// Not an `Instant`: that is what a host's clock shows.
+/// An `Instant`, in contrast, is a reading of one host's clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Moment(pub u64);
 
 impl Moment {
-    /// The beginning of the world.
+    /// The start of the simulation.
     pub const ZERO: Self = Self(0);
-    /// Later than everything that happens.
+    /// A time later than any event.
     pub const NEVER: Self = Self(u64::MAX);
 
-    /// This moment and `duration` more, saturating.
+    /// Adds `duration`, saturating at [`Self::NEVER`].
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(nanos(duration)))
     }
 
-    /// How long ago `earlier` was; zero when it was not earlier.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// Whole nanoseconds of a duration, saturating.
+/// Converts a duration to nanoseconds, saturating at `u64::MAX`.
 #[must_use]
 pub fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)

@@ -1,48 +1,49 @@
-//! What clients ask for: a stream of operations from a seed.
+//! The client workload: a stream of operations derived from a seed.
 //!
-//! Values are unique: the client's number and a count. Keys whose number is 3 modulo 4 are counters (`Get`, `Incr`, `Delete`);
-//! the others are written. Keys come in groups of [`GROUP_LEN`]; a `SetMany` writes keys of one group, as those of one slot,
-//! or of many; a `GetMany` reads all written keys of one group.
+//! Values are unique, because each combines the client's number with a count. Keys whose number is
+//! 3 modulo 4 are counters (`Get`, `Incr`, `Delete`), and the others hold written values. Keys form
+//! groups of [`GROUP_LEN`] that share a slot. A `SetMany` writes keys of one group or of several,
+//! and a `GetMany` reads all non-counter keys of one group.
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
 
 use crate::history::{Key, Operation, Reply, Value};
 
-/// Keys of one group.
+/// Number of keys in a group.
 pub const GROUP_LEN: u32 = 8;
 
-/// The key that is read more than all others.
+/// The hot key.
 const HOT: Key = Key(0);
 
-/// How often each operation is asked for, as weights.
+/// The relative frequencies of operations.
 #[derive(Clone, Copy, Debug)]
 pub struct Weights {
-    /// `Get`.
+    /// Weight of `Get`.
     pub get: u32,
-    /// `GetMany`.
+    /// Weight of `GetMany`.
     pub get_many: u32,
-    /// `Set`, or `Incr` of a counter.
+    /// Weight of `Set`, which becomes `Incr` for a counter.
     pub set: u32,
-    /// `Set` with a time to live.
+    /// Weight of `Set` with a TTL.
     pub set_for: u32,
-    /// `Delete`.
+    /// Weight of `Delete`.
     pub delete: u32,
-    /// `Cas`; a `Get` of keys whose version is not known.
+    /// Weight of `Cas`, which becomes `Get` if the key's version is unknown.
     pub cas: u32,
-    /// `SetMany`.
+    /// Weight of `SetMany`.
     pub set_many: u32,
-    /// Of these so many hundredths write keys of any group.
+    /// Percentage of `SetMany` operations that span groups.
     pub apart_percent: u64,
-    /// Whether a `Cas` can be asked for without a version: by what the key has.
+    /// Whether a `Cas` can compare the key's value when its version is unknown.
     pub has_watches: bool,
-    /// Whether a `Cas` can be asked for of a key that is absent: by a lease to fill it.
+    /// Whether a `Cas` can use a fill lease when the key is absent.
     pub has_leases: bool,
-    /// So many hundredths of all operations are a `Get` of one key.
+    /// Percentage of all operations that are a `Get` of the hot key.
     pub hot_percent: u64,
 }
 
-/// The operations of one client.
+/// Generates the operations of one client.
 #[derive(Debug)]
 pub struct Source {
     prng: Prng,
@@ -51,16 +52,17 @@ pub struct Source {
     keys: u32,
     made: u32,
     long_per_mille: u64,
-    /// Per key, the value and version that this client saw last.
+    /// The value and version that this client last saw, per key.
     seen: Vec<(Value, u64)>,
 }
 
 impl Source {
-    /// The operations of client number `client` (unique in the world) over keys `0..keys`.
+    /// Creates the generator for client number `client`, which must be unique in the run, over keys
+    /// `0..keys`.
     ///
     /// # Panics
     ///
-    /// Without keys or with weights that are all 0.
+    /// Panics if `keys` is 0 or all weights are 0.
     #[must_use]
     pub fn new(seed: u64, client: u32, keys: u32, weights: Weights) -> Self {
         assert!(keys > 0, "there are keys");
@@ -69,12 +71,12 @@ impl Source {
         Self { prng: Prng::new(seed), client, weights, keys, made: 0, long_per_mille: 0, seen }
     }
 
-    /// Makes so many thousandths of the values that are written from now on long.
+    /// Sets the share of long values in future writes, per mille.
     pub fn set_long(&mut self, per_mille: u64) {
         self.long_per_mille = per_mille;
     }
 
-    /// The next operation, and for a `Cas` the version that must be there (0 for others).
+    /// Returns the next operation and, for a `Cas`, the expected version (otherwise 0).
     pub fn next_operation(&mut self) -> (Operation, u64) {
         let hot_percent = self.weights.hot_percent;
         if hot_percent > 0 && self.prng.chance(hot_percent, 100) {
@@ -125,7 +127,7 @@ impl Source {
         (Operation::Set(key, self.new_value()), 0)
     }
 
-    /// Takes note of an answer, for later `Cas`.
+    /// Records the value and version from a reply, for use in a later `Cas`.
     pub fn answered(&mut self, operation: &Operation, reply: &Reply) {
         let (key, value) = match operation {
             Operation::Get(key) => (key, reply.value),
@@ -172,7 +174,7 @@ impl Source {
 }
 
 impl Weights {
-    /// The same without writes.
+    /// Returns these weights with all writes disabled.
     #[must_use]
     pub fn of_reads(self) -> Self {
         Self { set: 0, set_for: 0, delete: 0, cas: 0, set_many: 0, ..self }

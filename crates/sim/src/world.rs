@@ -1,10 +1,11 @@
-//! The world: hosts over a network in virtual time, and the loop that lets things happen.
+//! The simulated world: hosts on a network in virtual time, and the event loop that drives them.
 //!
-//! One event at a time is taken from the queue; it may step one machine, whose outputs are carried out at once. Everything that
-//! can be done *to* the world (kill, cut, pause …) is a method here; when it is done is decided by [`crate::faults`].
+//! The loop takes one event at a time from the queue. An event may step a machine, whose outputs
+//! are executed immediately. Every fault operation (kill, cut, pause and so on) is a method of the
+//! world, and [`crate::faults`] decides when to call it.
 //!
-//! Ticks come every [`WorldProfile::tick`] of local time, a little late as on a busy machine. A wake-up that was asked
-//! for comes as a tick.
+//! Ticks arrive every [`WorldProfile::tick`] of local time, slightly late as on a busy machine. A
+//! requested wake-up is delivered as a tick.
 
 mod processes;
 mod storage;
@@ -24,23 +25,23 @@ use crate::network::{Item, Line, Network, NetworkProfile, Side};
 use crate::queue::Queue;
 use crate::time::{Moment, nanos};
 
-/// How the world behaves when nothing is wrong.
+/// Behavior of the world in the absence of faults.
 #[derive(Clone, Copy, Debug)]
 pub struct WorldProfile {
-    /// The network.
+    /// Network latency and timeouts.
     pub network: NetworkProfile,
-    /// Local time between two ticks.
+    /// Interval between ticks, in local time.
     pub tick: Duration,
-    /// Ticks and wake-ups are up to this late.
+    /// Maximum delay of ticks and wake-ups.
     pub tick_late_max: Duration,
-    /// The shortest time of a sync.
+    /// Minimum duration of a sync.
     pub sync_min: Duration,
-    /// The longest time of a sync on a disk that is well.
+    /// Maximum duration of a sync on a healthy disk.
     pub sync_max: Duration,
 }
 
 impl WorldProfile {
-    /// A calm network, ticks every 10 ms, syncs of 0.1 to 2 ms.
+    /// Returns a profile with a healthy network, 10 ms ticks and syncs of 0.1 to 2 ms.
     #[must_use]
     pub fn calm() -> Self {
         Self {
@@ -53,7 +54,7 @@ impl WorldProfile {
     }
 }
 
-/// What happens.
+/// A scheduled event.
 #[derive(Debug)]
 enum Event {
     Start {
@@ -68,7 +69,7 @@ enum Event {
         host: HostId,
         life: u32,
     },
-    /// A dial reaches its host.
+    /// A connection attempt reaches the target host.
     Dialled {
         line: Line,
         port: u16,
@@ -76,29 +77,29 @@ enum Event {
     DialTimeout {
         line: Line,
     },
-    /// Something arrives at the end of a lane.
+    /// An item reaches the end of its lane.
     Arrives {
         line: Line,
         to: Side,
         item: Item,
     },
-    /// A datagram arrives, outside the lane's order.
+    /// A datagram arrives out of lane order.
     Datagram {
         line: Line,
         to: Side,
         bytes: Vec<u8>,
     },
-    /// A reset arrives at an end.
+    /// A reset arrives at one end.
     Reset {
         line: Line,
         to: Side,
     },
-    /// What waits in a lane is sent once more.
+    /// The items waiting in a lane are retransmitted.
     SentAgain {
         line: Line,
         from: Side,
     },
-    /// Has a sender been without acknowledgement for too long?
+    /// Checks whether a sender has gone too long without an acknowledgment.
     SilenceCheck {
         line: Line,
         from: Side,
@@ -110,7 +111,7 @@ enum Event {
     },
 }
 
-/// A request to a disk that ends.
+/// A disk request that is due to complete.
 #[derive(Debug)]
 enum DiskWork {
     Sync { mark: SyncMark, id: DiskId },
@@ -118,18 +119,18 @@ enum DiskWork {
     Read { file: &'static str, id: DiskId },
 }
 
-/// Counts of a run.
+/// Activity counters of a run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// Events taken from the queue.
+    /// Number of events processed.
     pub events: u64,
-    /// Steps of machines.
+    /// Number of machine steps.
     pub steps: u64,
-    /// Frames sent.
+    /// Number of frames sent.
     pub frames: u64,
 }
 
-/// Hosts, network and time.
+/// The state of a simulation: hosts, network and virtual time.
 #[derive(Debug)]
 pub struct World {
     profile: WorldProfile,
@@ -148,7 +149,7 @@ pub struct World {
 }
 
 impl World {
-    /// An empty world; everything that happens in it is a function of `seed` and of what is done to it.
+    /// Creates an empty world. Its behavior depends only on `seed` and on the calls made to it.
     #[must_use]
     pub fn new(profile: WorldProfile, seed: u64) -> Self {
         let mut prng = Prng::new(seed);
@@ -170,13 +171,13 @@ impl World {
         }
     }
 
-    /// Keeps a line of text for everything that happens.
+    /// Enables tracing, which records a line of text for every event.
     pub fn keep_trace(&mut self) {
         self.trace = Some(Vec::new());
         self.outputs.is_traced = true;
     }
 
-    /// Adds a host with an empty disk and a clock of its own; its process starts at once.
+    /// Adds a host with an empty disk and its own clock. Its process starts immediately.
     pub fn add_host(&mut self, kind: Kind, factory: Factory) -> HostId {
         let id = HostId(u32::try_from(self.hosts.len()).expect("fewer hosts than 2^32"));
         let mut prng = Prng::new(self.prng.next_u64());
@@ -206,95 +207,97 @@ impl World {
         id
     }
 
-    /// True time.
+    /// Returns the current true time.
     #[must_use]
     pub fn now(&self) -> Moment {
         self.now
     }
 
-    /// All hosts, by id.
+    /// Returns all hosts, indexed by ID.
     #[must_use]
     pub fn hosts(&self) -> &[Host] {
         &self.hosts
     }
 
-    /// A host.
+    /// Returns the host with this ID.
     #[must_use]
     pub fn host(&self, host: HostId) -> &Host {
         &self.hosts[host.idx()]
     }
 
-    /// The hosts of one kind, by id.
+    /// Returns the IDs of all hosts of one kind, in order.
     pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = HostId> {
         self.hosts.iter().filter(move |host| host.kind == kind).map(|host| host.id)
     }
 
-    /// The network.
+    /// Returns the network state.
     #[must_use]
     pub fn network(&self) -> &Network {
         &self.network
     }
 
-    /// What clients asked and were told.
+    /// Returns the history of client operations.
     #[must_use]
     pub fn history(&self) -> &History {
         &self.history
     }
 
-    /// For a system to say which keys may vanish.
+    /// Returns the history for modification, so that a system can mark keys as evictable or
+    /// unchecked.
     pub fn history_mut(&mut self) -> &mut History {
         &mut self.history
     }
 
-    /// Named events so far.
+    /// Returns the coverage events counted so far.
     #[must_use]
     pub fn coverage(&self) -> &Coverage {
         &self.coverage
     }
 
-    /// The machine of a host, for a fault that strikes within it; `None` without a process or with another type.
+    /// Returns a host's machine, so that a fault can modify it. Returns `None` if there is no
+    /// process or it has another type.
     pub fn machine_mut<M: Machine>(&mut self, host: HostId) -> Option<&mut M> {
         let machine: &mut dyn core::any::Any = self.hosts[host.idx()].machine.as_deref_mut()?;
         machine.downcast_mut()
     }
 
-    /// A host's disk, to be prepared by hand.
+    /// Returns a host's disk, so that a test can prepare its contents.
     pub fn disk_mut(&mut self, host: HostId) -> &mut Disk {
         &mut self.hosts[host.idx()].disk
     }
 
-    /// Counts a named event.
+    /// Counts a named coverage event.
     pub fn cover(&mut self, event: &'static str) {
         self.coverage.count(event);
     }
 
-    /// The digest of everything that happened so far.
+    /// Returns the digest of all events so far.
     #[must_use]
     pub fn digest(&self) -> Digest {
         self.digest
     }
 
-    /// What was counted so far.
+    /// Returns the activity counters.
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
     }
 
-    /// The trace, if it is kept.
+    /// Returns the trace, which is empty unless tracing is enabled.
     #[must_use]
     pub fn trace(&self) -> &[String] {
         self.trace.as_deref().unwrap_or(&[])
     }
 
-    /// Adds a line to the trace; `line` is called only if it is kept.
+    /// Adds a line to the trace. `line` is called only if tracing is enabled.
     pub fn note(&mut self, line: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             trace.push(format!("{} {}", self.now, line()));
         }
     }
 
-    /// Lets the next event happen, if there is one up to `end`; else time becomes `end`. Returns the machines that were stepped, or
-    /// `None` at the end.
+    /// Processes the next event that is due by `end` and returns the hosts it stepped. If there is
+    /// none, advances time to `end` and returns `None`.
     pub fn turn(&mut self, end: Moment) -> Option<&[HostId]> {
         self.stepped.clear();
         let Some((at, event)) = self.queue.pop_until(end) else {
@@ -308,13 +311,13 @@ impl World {
         Some(&self.stepped)
     }
 
-    /// The machines that were stepped since the last [`World::turn`] began.
+    /// Returns the hosts stepped since the last call of [`World::turn`] began.
     #[must_use]
     pub fn stepped(&self) -> &[HostId] {
         &self.stepped
     }
 
-    /// Lets everything happen up to `end`.
+    /// Processes all events up to `end`.
     pub fn run_until(&mut self, end: Moment) {
         while self.turn(end).is_some() {}
     }
@@ -346,7 +349,7 @@ impl World {
         }
     }
 
-    /// The next tick, a period of local time after this one was due.
+    /// Schedules the next tick, one period of local time after the previous one was due.
     fn schedule_tick(&mut self, host: HostId) {
         let stride = self.host(host).machine.as_ref().map_or(1, |machine| machine.tick_stride());
         let tick = self.profile.tick * stride;
@@ -374,7 +377,7 @@ impl World {
             one.wake_at = None;
             self.deliver(host, Delivery::Tick);
         } else {
-            self.schedule_wake(host); // the clock's rate changed
+            self.schedule_wake(host); // the clock rate changed since this was scheduled
         }
     }
 
@@ -387,7 +390,7 @@ impl World {
         self.queue.push(at, Event::Wake { host, life });
     }
 
-    /// Hands an input to a process: now, or when it runs again.
+    /// Delivers an input to a process, or queues it while the process is paused.
     fn deliver(&mut self, host: HostId, delivery: Delivery) {
         let one = &mut self.hosts[host.idx()];
         if one.machine.is_none() {
@@ -489,7 +492,7 @@ impl World {
     }
 }
 
-/// An input for the trace: the length of bytes, not the bytes.
+/// Formats an input for the trace, with the length of its payload instead of the contents.
 fn shown(input: &Input<'_>) -> String {
     match input {
         Input::Received { conn, bytes } => format!("received {} bytes on {:?}", bytes.len(), conn),

@@ -1,4 +1,5 @@
-//! Facts about network, hosts, clocks and disks, seen by a machine that writes down what happens to it.
+//! Tests of the network, host, clock and disk models, observed through a machine that records its
+//! inputs.
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::{Duration, Instant, Now};
@@ -17,16 +18,16 @@ const STREAM: u16 = 2;
 const DATAGRAMS: u16 = 3;
 const FILE: &str = "file";
 
-/// Writes down what happens, and sends a numbered frame in each tick on every open connection that it dialled.
+/// Records its inputs, and on each tick sends a numbered frame on every open outgoing connection.
 struct Recorder {
-    /// Whom it dials at its start.
+    /// Addresses to connect to at startup.
     dials: Vec<Address>,
     open: Vec<ConnId>,
     sent: u32,
-    /// Numbers received, in order, with the connection.
+    /// Numbers received, in order, each with its connection.
     received: Vec<(ConnId, u32)>,
     stream: Vec<u8>,
-    /// Other inputs.
+    /// Descriptions of all other inputs.
     events: Vec<String>,
     ticks: Vec<Now>,
     at_start: Vec<u8>,
@@ -84,7 +85,7 @@ impl Machine for Recorder {
     }
 }
 
-/// A world of recorders; each dials what is listed for it, in its first life only.
+/// Creates a world of recorders. Each host's first process connects to the addresses listed for it.
 fn world(profile: WorldProfile, seed: u64, dials: &[Vec<Address>]) -> World {
     let mut world = World::new(profile, seed);
     for dials in dials {
@@ -113,7 +114,7 @@ fn to(host: u32, port: u16) -> Address {
 const A: HostId = HostId(0);
 const B: HostId = HostId(1);
 
-/// Two hosts, the first of which dials the second; after 200 ms.
+/// Creates two hosts, connects the first to the second and runs for 200 ms.
 fn pair(port: u16, seed: u64) -> World {
     let mut world = world(WorldProfile::calm(), seed, &[vec![to(1, port)], vec![]]);
     pass(&mut world, 200);
@@ -133,7 +134,7 @@ fn numbers(world: &World, host: HostId) -> Vec<u32> {
     of(world, host).received.iter().map(|one| one.1).collect()
 }
 
-/// The numbers 1, 2, 3 … without a hole.
+/// Returns whether `numbers` is 1, 2, 3, ... without a gap.
 fn is_prefix(numbers: &[u32]) -> bool {
     numbers.iter().copied().eq(1..=u32::try_from(numbers.len()).unwrap())
 }
@@ -238,7 +239,7 @@ fn a_datagram_may_overtake_others() {
     let mut found = numbers(&world, B);
     assert!(!found.is_sorted());
     found.sort_unstable();
-    found.truncate(found.len() - 40); // some of the last are on the way
+    found.truncate(found.len() - 40); // some of the last datagrams are still in flight
     assert!(is_prefix(&found), "none is lost");
 }
 
@@ -301,7 +302,7 @@ fn a_reset_loses_what_is_in_flight_but_a_prefix_and_never_reorders() {
         let numbers = numbers(&world, B);
         assert!(is_prefix(&numbers), "seed {seed}: {numbers:?}");
         lost += of(&world, A).sent - u32::try_from(numbers.len()).unwrap();
-        // Told or not: it sent into the connection afterwards, so it knows now.
+        // Even if the reset did not reach A, its later sends trigger another one.
         assert!(of(&world, A).events.contains(&"closed".to_owned()), "seed {seed}");
     }
     assert!(lost > 200, "{lost} frames lost");
@@ -343,7 +344,7 @@ fn the_ends_of_a_reset_learn_of_it_at_different_times() {
 fn a_dial_is_refused_by_a_host_without_process_and_hangs_on_a_vanished_one() {
     for (vanishes, expected) in [(false, "refused"), (true, "closed")] {
         let mut world = world(WorldProfile::calm(), 9, &[vec![to(1, FRAMES)], vec![]]);
-        // The second host ends before the dial arrives.
+        // Stop the second host before the connection attempt arrives.
         if vanishes {
             world.vanish(B);
         } else {
@@ -552,7 +553,7 @@ fn an_unreadable_disk_fails_reads_and_a_slow_one_takes_its_time() {
     assert_eq!(disk.sync_time(Duration::from_millis(1)), Duration::from_millis(100));
 }
 
-/// Appends, syncs, reads and replaces at its start.
+/// Appends, syncs, reads and replaces a file at startup.
 struct Writer {
     events: Vec<String>,
 }
@@ -607,7 +608,7 @@ fn a_process_is_born_with_what_the_disk_kept() {
     assert_eq!(of(&world, B).at_start[..4], *b"kept");
 }
 
-/// Exits in its third tick.
+/// Exits on its third tick.
 struct Quitter {
     ticks: u32,
 }
@@ -631,7 +632,7 @@ fn a_process_that_exits_is_started_again() {
     assert!(world.host(host).incarnation() >= 4, "{}", world.host(host).incarnation());
 }
 
-/// Asks to be woken between ticks, and notes when it is.
+/// Requests wake-ups between ticks and records when it is stepped.
 struct Sleeper {
     woken: Vec<Instant>,
 }

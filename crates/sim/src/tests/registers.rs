@@ -1,18 +1,18 @@
-//! The proof that the simulator finds what it should: the right register passes, each flawed one is caught.
+//! Tests that the simulator finds bugs: the correct register passes, and each flawed one is caught.
 
 use crate::runner::run;
 use crate::selftest::ENTRIES;
 use crate::swarm::Overrides;
 use crate::system::Entry;
 
-/// A flawed register is caught within this many seeds.
+/// Maximum number of seeds needed to catch a flawed register.
 const SEEDS_MAX: u64 = 100;
 
 fn entry(name: &str) -> Entry {
     ENTRIES.into_iter().find(|entry| entry.name == name).expect("it is registered")
 }
 
-/// A flawed register shows one of these anomalies within [`SEEDS_MAX`] seeds.
+/// Asserts that a flawed register produces one of these anomaly kinds within [`SEEDS_MAX`] seeds.
 fn is_caught(name: &str, kinds: &[&str]) {
     let entry = entry(name);
     let found = (0..SEEDS_MAX).find(|&seed| {

@@ -1,4 +1,4 @@
-//! Facts about mixes, runs, smaller runs, kept seeds and coverage.
+//! Tests of mixes, complete runs, minimization, regression seeds and coverage.
 
 use ringhold_types::prng::Prng;
 use ringhold_types::time::Duration;
@@ -64,7 +64,7 @@ fn no_way_around_is_taken_because_nodes_are_slow() {
         (seed, report)
     });
     let mut faults = 0;
-    // Some seeds have a slow link whatever their mix.
+    // Skip seeds with a planned slow link, which occurs regardless of the mix.
     for (seed, report) in reports.filter(|(_, it)| it.coverage.of("own.distant") == 0).take(10) {
         assert_eq!(report.coverage.of("detour.taken"), 0, "seed {seed}");
         faults += slow.iter().map(|kind| report.coverage.of(kind.event())).sum::<u64>();

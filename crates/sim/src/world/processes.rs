@@ -1,4 +1,4 @@
-//! Processes and hosts: start, death, pause; and what is wrong with their clocks.
+//! Process and host lifecycle (start, kill, power loss, pause) and clock faults.
 
 use ringhold_types::time::Duration;
 
@@ -10,11 +10,12 @@ use crate::network::{Item, Phase, Side};
 use crate::time::{MILLISECOND, Moment};
 use crate::world::{Event, World};
 
-/// After an exit the supervisor starts the process again within this time.
+/// Maximum time until the supervisor restarts a process that exited, in nanoseconds.
 const SUPERVISOR_NANOS_MAX: u64 = 500 * MILLISECOND;
 
 impl World {
-    /// Starts a host's process, with empty memory and what the disk kept; nothing if one is there.
+    /// Starts a host's process with empty memory and the current disk contents. Does nothing if the
+    /// host has a process.
     pub fn start(&mut self, host: HostId) {
         let one = &mut self.hosts[host.idx()];
         if one.machine.is_some() {
@@ -30,7 +31,7 @@ impl World {
         one.is_up = true;
         one.disk_free = self.now;
         one.clock.process_started();
-        // Ticks of different hosts do not fall on one moment.
+        // A random phase keeps the ticks of different hosts from coinciding.
         let phase = Duration::from_nanos(one.prng.below(crate::time::nanos(self.profile.tick)));
         one.tick_next = one.clock.local(self.now).after(phase);
         self.note(|| format!("{host} starts"));
@@ -43,7 +44,8 @@ impl World {
         self.deliver(host, Delivery::Start);
     }
 
-    /// Kills a host's process, as kill -9: its connections end, in order or by reset; its disk keeps what was written.
+    /// Kills a host's process, as `kill -9` does. Each connection is closed or reset, and the disk
+    /// keeps what reached the page cache.
     pub fn kill(&mut self, host: HostId) {
         if self.host(host).machine.is_none() {
             return;
@@ -63,7 +65,8 @@ impl World {
         }
     }
 
-    /// Lets a host vanish, as without power: nobody is told. [`World::start`] brings it back.
+    /// Takes a host down as in a power failure, without notifying any peer. [`World::start`] brings
+    /// it back.
     pub fn vanish(&mut self, host: HostId) {
         self.note(|| format!("{host} vanishes"));
         let one = &mut self.hosts[host.idx()];
@@ -76,7 +79,8 @@ impl World {
         }
     }
 
-    /// Puts another host in the place of one: it has an empty disk and other processes, the first of which starts at once.
+    /// Replaces a host with one that has an empty disk and a new process factory, and starts its
+    /// process.
     pub fn replace_host(&mut self, host: HostId, factory: Factory) {
         self.vanish(host);
         let one = &mut self.hosts[host.idx()];
@@ -84,7 +88,8 @@ impl World {
         self.start(host);
     }
 
-    /// Closes an end in silence; a dial that nobody answered is gone altogether.
+    /// Closes one end without notifying the peer. Removes the connection entirely if it was never
+    /// accepted.
     fn close_unanswered(&mut self, line: crate::network::Line, side: Side) {
         let Some(connection) = self.network.get(line) else { return };
         let other = side.other();
@@ -107,7 +112,7 @@ impl World {
         one.ports.clear();
     }
 
-    /// The machine asked to end its process.
+    /// Handles a process exit: kills the process and schedules its restart.
     pub(super) fn exit(&mut self, host: HostId) {
         self.kill(host);
         let one = &mut self.hosts[host.idx()];
@@ -116,7 +121,8 @@ impl World {
         self.queue.push(Moment(self.now.0 + wait), Event::Start { host, life });
     }
 
-    /// Stops a process, as SIGSTOP: its kernel goes on accepting and receiving. Nothing if none runs.
+    /// Pauses a process, as `SIGSTOP` does. Its kernel keeps accepting connections and receiving
+    /// data. Does nothing if no process is running.
     pub fn pause(&mut self, host: HostId, kind: PauseKind) {
         let one = &mut self.hosts[host.idx()];
         if one.machine.is_none() || one.pause.is_some() {
@@ -130,12 +136,14 @@ impl World {
         self.note(|| format!("{host} is paused"));
     }
 
-    /// Lets a stopped process go on: it ends the step it was in, then finds everything that came, connection by connection in any
-    /// order, and a tick before or after it.
+    /// Resumes a paused process.
+    ///
+    /// The process finishes its interrupted step and then receives the queued inputs, one
+    /// connection at a time in random order. A missed tick comes before or after them.
     pub fn resume(&mut self, host: HostId) {
         let one = &mut self.hosts[host.idx()];
         let Some(pause) = one.pause.take() else { return };
-        // Sockets are found readable in any order; only within a connection does order hold.
+        // Sockets become readable in any order. Order is preserved only within a connection.
         let rank = one.prng.next_u64();
         let ranked = |delivery: &Delivery| {
             mixed(rank ^ delivery.conn().map_or(0, |conn| u64::from(conn.0) + 1))
@@ -160,19 +168,19 @@ impl World {
         }
     }
 
-    /// Lets a host's clock run at another rate (1,000,000: true) from now on.
+    /// Sets the rate of a host's clock from now on. A rate of 1,000,000 means no drift.
     pub fn set_clock_rate(&mut self, host: HostId, rate_ppm: u32) {
         self.note(|| format!("{host} has a clock of {rate_ppm} ppm"));
         self.hosts[host.idx()].clock.set_rate(self.now, rate_ppm);
     }
 
-    /// Moves a host's wall clock.
+    /// Steps a host's wall clock by `micros`.
     pub fn jump_wall(&mut self, host: HostId, micros: i64) {
         self.note(|| format!("{host} has its wall clock moved by {micros} us"));
         self.hosts[host.idx()].clock.jump_wall(micros);
     }
 
-    /// Lets a host's ticks come up to this late; `None`: as late as the profile says.
+    /// Sets the maximum delay of a host's ticks. `None` restores the profile's value.
     pub fn set_tick_lateness(&mut self, host: HostId, late_max: Option<Duration>) {
         self.note(|| format!("{host} ticks up to {late_max:?} late"));
         let normal = self.profile.tick_late_max;

@@ -1,4 +1,4 @@
-//! Requests to disks.
+//! Schedules and completes disk requests.
 
 use crate::disk::DiskFaults;
 use crate::host::Delivery;
@@ -7,7 +7,7 @@ use crate::time::{Moment, nanos};
 use crate::world::{DiskWork, Event, World};
 
 impl World {
-    /// Sets what is wrong with a host's disk.
+    /// Sets the active faults of a host's disk.
     pub fn set_disk_faults(&mut self, host: HostId, faults: DiskFaults) {
         self.note(|| format!("{host} has {faults:?}"));
         self.hosts[host.idx()].disk.faults = faults;
