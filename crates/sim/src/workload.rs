@@ -65,8 +65,8 @@ impl Source {
     /// Panics if `keys` is 0 or all weights are 0.
     #[must_use]
     pub fn new(seed: u64, client: u32, keys: u32, weights: Weights) -> Self {
-        assert!(keys > 0, "there are keys");
-        assert!(weights.sum() > 0, "there are operations");
+        assert!(keys > 0, "a workload needs at least one key");
+        assert!(weights.sum() > 0, "a workload needs a nonzero weight");
         let seen = vec![(Value::ABSENT, 0); keys as usize];
         Self { prng: Prng::new(seed), client, weights, keys, made: 0, long_per_mille: 0, seen }
     }

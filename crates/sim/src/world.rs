@@ -179,7 +179,7 @@ impl World {
 
     /// Adds a host with an empty disk and its own clock. Its process starts immediately.
     pub fn add_host(&mut self, kind: Kind, factory: Factory) -> HostId {
-        let id = HostId(u32::try_from(self.hosts.len()).expect("fewer hosts than 2^32"));
+        let id = HostId(u32::try_from(self.hosts.len()).expect("the host count fits in a u32"));
         let mut prng = Prng::new(self.prng.next_u64());
         self.network.host_added();
         self.hosts.push(Host {
@@ -304,7 +304,7 @@ impl World {
             self.now = end;
             return None;
         };
-        assert!(at >= self.now, "time does not go back");
+        assert!(at >= self.now, "time must not go backward");
         self.now = at;
         self.counts.events += 1;
         self.happen(event);
@@ -465,19 +465,19 @@ impl World {
             Output::Read { file, id } => self.read(host, file, id),
             Output::Exit => self.exit(host),
             Output::Invoked { call, operation } => {
-                self.note(|| format!("{host} asks {call:?} {operation:?}"));
+                self.note(|| format!("{host} invokes {call:?} {operation:?}"));
                 self.history.invoked(host, call, operation, self.now);
             }
             Output::Saw { call, values } => {
-                self.note(|| format!("{host} saw {values:?}"));
+                self.note(|| format!("{host} read {values:?}"));
                 self.history.saw(host, call, values);
             }
             Output::Returned { call, outcome } => {
-                self.note(|| format!("{host} knows {call:?} {outcome:?}"));
+                self.note(|| format!("{host} completes {call:?} {outcome:?}"));
                 self.history.returned(host, call, outcome, self.now);
             }
             Output::Recalled { call, key, value, within } => {
-                self.note(|| format!("{host} recalls {value:?} of {key:?} from {call:?}"));
+                self.note(|| format!("{host} uses cached {value:?} of {key:?} from {call:?}"));
                 let recalled = Recalled { key, value, at: self.now, within };
                 self.history.recall(host, call, recalled);
             }

@@ -127,7 +127,7 @@ fn pass(world: &mut World, ms: u64) {
 }
 
 fn of(world: &World, host: HostId) -> &Recorder {
-    world.host(host).machine().expect("it runs")
+    world.host(host).machine().expect("the host runs a recorder")
 }
 
 fn numbers(world: &World, host: HostId) -> Vec<u32> {
@@ -171,7 +171,7 @@ fn a_clock_keeps_its_rate_and_never_goes_back() {
     for _ in 0..1000 {
         let at = Moment(3 * SECOND + prng.below(1000 * SECOND));
         let local = clock.local(at);
-        assert!(clock.when(local) <= at, "the first moment that shows it");
+        assert!(clock.when(local) <= at, "`when` returns the earliest matching time");
         assert!(clock.local(clock.when(local)) >= local);
     }
 }
@@ -195,7 +195,7 @@ fn ticks_come_every_ten_milliseconds_of_local_time() {
     world.set_clock_rate(A, 960_000);
     pass(&mut world, 10_000);
     let ticks = of(&world, A).ticks.clone();
-    assert!((958..=961).contains(&ticks.len()), "{} ticks of a slow clock", ticks.len());
+    assert!((958..=961).contains(&ticks.len()), "{} ticks on a slow clock", ticks.len());
     let late = |pair: &[Now]| pair[1].instant.since(pair[0].instant);
     assert!(ticks.windows(2).all(|pair| late(pair) < Duration::from_millis(11)));
     assert!(ticks.windows(2).all(|pair| late(pair) > Duration::from_millis(9)));
@@ -208,7 +208,7 @@ fn frames_arrive_whole_once_and_in_order() {
         pass(&mut world, 3000);
         let numbers = numbers(&world, B);
         assert!(is_prefix(&numbers), "{numbers:?}");
-        assert!(numbers.len() > 250, "{} arrived", numbers.len());
+        assert!(numbers.len() > 250, "only {} frames arrived", numbers.len());
     }
 }
 
@@ -218,15 +218,15 @@ fn datagrams_are_lost_doubled_and_reordered_only_if_the_profile_says_so() {
     world.trouble_datagrams([100, 100, 0]);
     pass(&mut world, 10_000);
     let mut found = numbers(&world, B);
-    assert!(found.is_sorted(), "nothing overtakes");
+    assert!(found.is_sorted(), "datagrams must not be reordered");
     let all = found.len();
     found.dedup();
-    assert!(all > found.len(), "some came twice");
-    assert!(found.len() < of(&world, A).sent as usize - 50, "some did not come");
+    assert!(all > found.len(), "some datagrams must be duplicated");
+    assert!(found.len() < of(&world, A).sent as usize - 50, "some datagrams must be lost");
     let mut calm = pair(FRAMES, 4);
     calm.trouble_datagrams([500, 500, 500]);
     pass(&mut calm, 3000);
-    assert!(is_prefix(&numbers(&calm, B)), "frames do not know of it");
+    assert!(is_prefix(&numbers(&calm, B)), "datagram faults must not affect frames");
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn a_datagram_may_overtake_others() {
     assert!(!found.is_sorted());
     found.sort_unstable();
     found.truncate(found.len() - 40); // some of the last datagrams are still in flight
-    assert!(is_prefix(&found), "none is lost");
+    assert!(is_prefix(&found), "no datagram may be lost");
 }
 
 #[test]
@@ -251,11 +251,11 @@ fn a_cut_is_one_way_and_what_waited_arrives_in_order_after_it() {
     pass(&mut world, 5);
     let (at_b, at_a) = (numbers(&world, B).len(), numbers(&world, A).len());
     pass(&mut world, 1000);
-    assert_eq!(numbers(&world, B).len(), at_b, "nothing arrives at b");
-    assert!(numbers(&world, A).len() > at_a + 80, "b is heard");
+    assert_eq!(numbers(&world, B).len(), at_b, "nothing may arrive at B");
+    assert!(numbers(&world, A).len() > at_a + 80, "frames from B must still arrive");
     world.mend(A, B);
     pass(&mut world, 1000);
-    assert!(numbers(&world, B).len() > at_b + 180, "all arrived");
+    assert!(numbers(&world, B).len() > at_b + 180, "the delayed frames must arrive");
     assert!(is_prefix(&numbers(&world, B)));
     assert!(is_prefix(&numbers(&world, A)));
 }
@@ -272,7 +272,7 @@ fn a_silent_connection_is_given_up_by_its_sender_and_stays_half_open() {
     assert!(of(&world, A).events.contains(&"closed".to_owned()));
     assert!(
         !of(&world, B).events.contains(&"closed".to_owned()),
-        "b sends nothing and learns nothing"
+        "B sends nothing, so it must not notice"
     );
 }
 
@@ -284,9 +284,9 @@ fn a_one_way_cut_keeps_acknowledgements_back() {
     pass(&mut world, 200);
     world.cut(B, A);
     pass(&mut world, 400);
-    assert!(numbers(&world, B).len() > 40, "frames of a arrive");
+    assert!(numbers(&world, B).len() > 40, "frames from A must still arrive");
     pass(&mut world, 600);
-    assert!(of(&world, A).events.contains(&"closed".to_owned()), "and are not acknowledged");
+    assert!(of(&world, A).events.contains(&"closed".to_owned()), "A must time out without acknowledgments");
 }
 
 #[test]
@@ -305,7 +305,7 @@ fn a_reset_loses_what_is_in_flight_but_a_prefix_and_never_reorders() {
         // Even if the reset did not reach A, its later sends trigger another one.
         assert!(of(&world, A).events.contains(&"closed".to_owned()), "seed {seed}");
     }
-    assert!(lost > 200, "{lost} frames lost");
+    assert!(lost > 200, "only {lost} frames were lost");
 }
 
 #[test]
@@ -392,8 +392,8 @@ fn a_kill_closes_connections_and_a_vanishing_does_not() {
     assert_eq!(of(&vanished, A).events, ["opened 0"], "silence");
     vanished.start(B);
     pass(&mut vanished, 500);
-    assert_eq!(of(&vanished, A).events, ["opened 0", "closed"], "its new life knows nothing of it");
-    assert!(numbers(&vanished, B).is_empty(), "memory is empty, and so is what came before");
+    assert_eq!(of(&vanished, A).events, ["opened 0", "closed"], "the restarted host must reset the connection");
+    assert!(numbers(&vanished, B).is_empty(), "the new process must not receive old frames");
 }
 
 #[test]
@@ -419,7 +419,7 @@ fn a_paused_process_finds_everything_when_it_goes_on() {
     world.resume(B);
     assert!(numbers(&world, B).len() >= before + 99);
     assert!(is_prefix(&numbers(&world, B)));
-    assert_eq!(of(&world, B).ticks.len(), ticks + 1, "missed ticks are one");
+    assert_eq!(of(&world, B).ticks.len(), ticks + 1, "missed ticks must be coalesced into one");
     let last = of(&world, B).ticks[ticks].instant;
     assert!(last.since(of(&world, B).ticks[ticks - 1].instant) > Duration::from_millis(900));
 }
@@ -431,8 +431,8 @@ fn a_pause_within_a_step_holds_back_what_the_step_did() {
     world.pause(A, PauseKind::WithinStep);
     let (sent, arrived) = (of(&world, A).sent, numbers(&world, B).len());
     pass(&mut world, 500);
-    assert_eq!(of(&world, A).sent, sent + 1, "one step was begun");
-    assert!(numbers(&world, B).len() <= sent as usize, "and not seen");
+    assert_eq!(of(&world, A).sent, sent + 1, "exactly one more step must run");
+    assert!(numbers(&world, B).len() <= sent as usize, "the step's output must be held back");
     assert!(numbers(&world, B).len() >= arrived);
     world.resume(A);
     pass(&mut world, 5);
@@ -479,14 +479,14 @@ fn a_crash_keeps_what_was_synced_and_of_the_rest_a_prefix_with_a_torn_tail() {
         }
         let found = disk.read(FILE).unwrap();
         assert!(found.len() >= synced && found.len() <= written.len());
-        assert_eq!(found[..synced], written[..synced], "seed {seed}: synced bytes stay");
+        assert_eq!(found[..synced], written[..synced], "seed {seed}: synced bytes must survive");
         let is_torn = found != &written[..found.len()];
-        assert!(!is_torn || is_host, "a kill of the process tears nothing");
+        assert!(!is_torn || is_host, "a process crash must not tear the tail");
         torn += u32::from(is_torn);
         kept_all += u32::from(found == written);
     }
-    assert!(torn > 20, "{torn} torn");
-    assert!(kept_all > 20, "{kept_all} whole");
+    assert!(torn > 20, "only {torn} torn tails");
+    assert!(kept_all > 20, "only {kept_all} complete files");
 }
 
 #[test]
@@ -514,7 +514,7 @@ fn a_replacement_is_the_old_or_the_new_file() {
         match disk.read(FILE).unwrap() {
             b"old" => old += 1,
             b"new contents" => new += 1,
-            other => panic!("a mixture: {other:?}"),
+            other => panic!("neither the old nor the new contents: {other:?}"),
         }
     }
     assert!(old > 20 && new > 20, "{old} old, {new} new");
@@ -533,11 +533,11 @@ fn a_full_disk_breaks_the_file_until_it_is_replaced() {
     let mark = disk.sync_started(FILE);
     assert!(!disk.sync_ended(mark));
     disk.replace_started(FILE, b"new".to_vec());
-    assert!(!disk.replace_ended(FILE), "no room for it either");
+    assert!(!disk.replace_ended(FILE), "a replacement must fail on a full disk");
     disk.faults = DiskFaults::default();
     appended(&mut disk, b"more", &mut prng);
     let mark = disk.sync_started(FILE);
-    assert!(!disk.sync_ended(mark), "there is a hole in it");
+    assert!(!disk.sync_ended(mark), "the file must stay broken");
     disk.replace_started(FILE, b"new".to_vec());
     assert!(disk.replace_ended(FILE));
     assert_eq!(disk.read(FILE).unwrap(), b"new");
@@ -669,5 +669,5 @@ fn a_network_profile_bounds_its_delays() {
     }
     network.slow(A, B, Duration::from_millis(7));
     assert!(network.delay(A, B) >= 7 * MILLISECOND);
-    assert!(network.delay(B, A) <= 500_000, "the other direction is another link");
+    assert!(network.delay(B, A) <= 500_000, "the reverse link must be unaffected");
 }

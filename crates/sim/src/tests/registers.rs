@@ -9,7 +9,7 @@ use crate::system::Entry;
 const SEEDS_MAX: u64 = 100;
 
 fn entry(name: &str) -> Entry {
-    ENTRIES.into_iter().find(|entry| entry.name == name).expect("it is registered")
+    ENTRIES.into_iter().find(|entry| entry.name == name).expect("the system is registered")
 }
 
 /// Asserts that a flawed register produces one of these anomaly kinds within [`SEEDS_MAX`] seeds.
@@ -19,7 +19,7 @@ fn is_caught(name: &str, kinds: &[&str]) {
         let anomaly = run(&entry, seed, &Overrides::default(), false).anomaly;
         anomaly.is_some_and(|anomaly| kinds.contains(&anomaly.kind))
     });
-    assert!(found.is_some(), "{name} shows none of {kinds:?}");
+    assert!(found.is_some(), "{name} produced none of {kinds:?}");
 }
 
 #[test]
@@ -31,7 +31,7 @@ fn the_right_register_passes() {
         assert_eq!(report.anomaly, None, "seed {seed}");
         done += report.operations[1];
     }
-    assert!(done > 50_000, "{done} operations were answered");
+    assert!(done > 50_000, "only {done} operations completed");
 }
 
 #[test]

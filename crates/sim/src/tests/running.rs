@@ -33,8 +33,8 @@ fn nothing_is_found_in_the_cluster_with_one_fault_at_a_time() {
         let run = || run(&crate::cluster::ENTRIES[0], seed, &overrides, false);
         let report = run();
         assert!(report.anomaly.is_none(), "seed {seed}: {:?}", report.anomaly);
-        assert!(report.operations[1] > 200, "seed {seed}: clients make progress");
-        assert!(seed > 0 || report.digest == run().digest, "a seed is one run");
+        assert!(report.operations[1] > 200, "seed {seed}: clients must make progress");
+        assert!(seed > 0 || report.digest == run().digest, "a seed must be deterministic");
     }
 }
 
@@ -48,7 +48,7 @@ fn no_client_waits_for_long_while_a_link_is_cut() {
         assert!(report.anomaly.is_none(), "seed {seed}: {:?}", report.anomaly);
         detours += report.coverage.of("detour.taken");
     }
-    assert!(detours > 0, "links were cut for long enough");
+    assert!(detours > 0, "some cut must last long enough to use a relay");
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn no_way_around_is_taken_because_nodes_are_slow() {
         assert_eq!(report.coverage.of("detour.taken"), 0, "seed {seed}");
         faults += slow.iter().map(|kind| report.coverage.of(kind.event())).sum::<u64>();
     }
-    assert!(faults > 100, "nodes were slow: {faults}");
+    assert!(faults > 100, "only {faults} faults slowed a node");
 }
 
 #[test]
@@ -115,10 +115,10 @@ fn a_failing_seed_becomes_smaller_and_still_fails() {
     assert_ne!(small, Overrides::default());
     let report = run(entry, seed, &small, false);
     assert!(report.anomaly.is_some());
-    assert_eq!(minimize(entry, seed, &small), small, "as small as it gets");
+    assert_eq!(minimize(entry, seed, &small), small, "minimization must be idempotent");
     let line = format!("{} {seed}{}", entry.name, flags(&small));
     let kept = parse(&line).unwrap();
-    assert_eq!(kept[0].overrides, small, "its flags say it all: {line}");
+    assert_eq!(kept[0].overrides, small, "the flags must round-trip: {line}");
 }
 
 #[test]
@@ -239,13 +239,13 @@ fn a_workload_has_unique_values_and_what_its_weights_say() {
                 }
                 Operation::SetMany(pairs) => {
                     let groups: Vec<u32> = pairs.iter().map(|pair| pair.0.0 / 8).collect();
-                    assert!(groups.windows(2).all(|pair| pair[0] == pair[1]), "of one group");
+                    assert!(groups.windows(2).all(|pair| pair[0] == pair[1]), "the keys must be in one group");
                     written.extend(pairs.iter().map(|pair| pair.1));
                     6
                 }
             };
             counts[kind] += 1;
-            assert!(written.into_iter().all(|value| values.insert(value)), "each value once");
+            assert!(written.into_iter().all(|value| values.insert(value)), "values must be unique");
         }
     }
     assert!(counts.iter().all(|&count| count > 150), "{counts:?}");

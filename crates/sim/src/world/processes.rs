@@ -68,7 +68,7 @@ impl World {
     /// Takes a host down as in a power failure, without notifying any peer. [`World::start`] brings
     /// it back.
     pub fn vanish(&mut self, host: HostId) {
-        self.note(|| format!("{host} vanishes"));
+        self.note(|| format!("{host} loses power"));
         let one = &mut self.hosts[host.idx()];
         one.is_up = false;
         one.disk.host_died(&mut one.prng);
@@ -170,19 +170,19 @@ impl World {
 
     /// Sets the rate of a host's clock from now on. A rate of 1,000,000 means no drift.
     pub fn set_clock_rate(&mut self, host: HostId, rate_ppm: u32) {
-        self.note(|| format!("{host} has a clock of {rate_ppm} ppm"));
+        self.note(|| format!("{host} clock rate set to {rate_ppm} ppm"));
         self.hosts[host.idx()].clock.set_rate(self.now, rate_ppm);
     }
 
     /// Steps a host's wall clock by `micros`.
     pub fn jump_wall(&mut self, host: HostId, micros: i64) {
-        self.note(|| format!("{host} has its wall clock moved by {micros} us"));
+        self.note(|| format!("{host} wall clock jumps by {micros} us"));
         self.hosts[host.idx()].clock.jump_wall(micros);
     }
 
     /// Sets the maximum delay of a host's ticks. `None` restores the profile's value.
     pub fn set_tick_lateness(&mut self, host: HostId, late_max: Option<Duration>) {
-        self.note(|| format!("{host} ticks up to {late_max:?} late"));
+        self.note(|| format!("{host} maximum tick delay set to {late_max:?}"));
         let normal = self.profile.tick_late_max;
         self.hosts[host.idx()].tick_late_max = late_max.unwrap_or(normal);
     }
