@@ -1,4 +1,4 @@
-//! Connections: dialling, frames, closing, resets, silence.
+//! Connection traffic: connecting, sending frames, closing, resets and timeouts.
 
 use ringhold_types::time::Duration;
 
@@ -9,13 +9,14 @@ use crate::time::{Moment, nanos};
 use crate::world::{Event, World};
 
 impl World {
-    /// Cuts the link from one host to another: nothing arrives until it is mended as often as it was cut.
+    /// Cuts the link from one host to another. Nothing arrives until every cut of the link is
+    /// healed.
     pub fn cut(&mut self, from: HostId, to: HostId) {
         self.note(|| format!("cut {from} to {to}"));
         self.network.cut(from, to);
     }
 
-    /// Takes one cut away; what waited arrives soon.
+    /// Removes one cut from a link. Once none is left, waiting data is retransmitted.
     pub fn mend(&mut self, from: HostId, to: HostId) {
         self.note(|| format!("mend {from} to {to}"));
         self.network.mend(from, to);
@@ -24,14 +25,16 @@ impl World {
         }
     }
 
-    /// Delays every frame from one host to another by this much more.
+    /// Sets the extra delay of every frame from one host to another.
     pub fn slow(&mut self, from: HostId, to: HostId, by: Duration) {
         self.note(|| format!("slow {from} to {to} by {by:?}"));
         self.network.slow(from, to, by);
     }
 
-    /// Resets the connections between two hosts. Each end learns of it at a time of its own; one in four connections
-    /// tells only one end, as a middlebox may.
+    /// Resets the connections between two hosts.
+    ///
+    /// Each end is notified at a different time. For one connection in four only one end is
+    /// notified, as can happen with a middlebox.
     pub fn reset_between(&mut self, one: HostId, other: HostId) {
         self.note(|| format!("reset {one} and {other}"));
         for line in self.network.between(one, other) {
@@ -49,7 +52,7 @@ impl World {
         }
     }
 
-    /// Makes every datagram port of the world lose, double and reorder frames, per thousand.
+    /// Sets the loss, duplication and reordering rates of all datagram ports, per mille.
     pub fn trouble_datagrams(&mut self, per_mille: [u64; 3]) {
         let [loss, double, reorder] = per_mille;
         let profile = &mut self.network.profile;
@@ -58,8 +61,10 @@ impl World {
         profile.reorder_per_mille = reorder;
     }
 
-    /// Loses so many of a thousand frames on connections, until this is called with 0. Each is sent again after up to
-    /// [`RETRANSMIT_MAX`]; what follows on its connection waits for it, and other connections overtake it.
+    /// Simulates the loss of `per_mille` of all frames, until called again with 0.
+    ///
+    /// A lost frame is retransmitted within [`RETRANSMIT_MAX`]. Later frames on its connection wait
+    /// for it, while other connections overtake it.
     pub fn lose_segments(&mut self, per_mille: u64) {
         self.note(|| format!("{per_mille} of 1000 segments are lost"));
         let (profile, normal) = (&mut self.network.profile, self.profile.network);
@@ -79,12 +84,12 @@ impl World {
         self.queue.push(self.now.after(timeout), Event::DialTimeout { line });
     }
 
-    /// A dial reaches its host: accepted, refused, or unheard.
+    /// Handles a connection attempt at the target host, where it is accepted, refused or dropped.
     pub(super) fn dial_arrives(&mut self, line: Line, port: u16) {
         let Some(connection) = self.network.get(line) else { return };
         let (from, to) = connection.way_from(Side::Dialler);
         if self.network.is_cut(from, to) || !self.host(to).is_up {
-            return; // the dialler waits for its time-out
+            return; // the dialer will time out
         }
         let host = &mut self.hosts[to.idx()];
         let framing = host.machine.as_ref().and_then(|_| host.framing_of(port));
@@ -165,7 +170,7 @@ impl World {
         self.enqueue(line, side, Item::Bytes(bytes));
     }
 
-    /// Puts something into the lane that an end sends on.
+    /// Sends an item on the lane that starts at `from`.
     pub(super) fn enqueue(&mut self, line: Line, from: Side, item: Item) {
         let Some(connection) = self.network.get(line) else { return };
         let way = connection.way_from(from);
@@ -177,7 +182,7 @@ impl World {
         self.queue.push(at, Event::Arrives { line, to: from.other(), item });
     }
 
-    /// Something comes to the end of its lane: it waits there, or is taken in.
+    /// Handles an item at the end of its lane: delivers it, or holds it if the path is blocked.
     pub(super) fn arrive(&mut self, line: Line, to: Side, item: Item) {
         let Some(connection) = self.network.get(line) else { return };
         let from = to.other();
@@ -196,7 +201,7 @@ impl World {
             return;
         }
         if self.network.is_cut(receiver, sender) {
-            self.fell_silent(line, from); // it arrives, its acknowledgement does not
+            self.fell_silent(line, from); // the item arrives, but its ack is lost
         }
         self.take_in(line, to, item);
     }
@@ -227,14 +232,14 @@ impl World {
                 self.deliver(end.host, Delivery::Received { conn: end.conn, bytes });
             }
             (Item::End, Phase::Open) => self.end_closed(line, to),
-            // Nobody is there any more: the kernel answers with a reset.
+            // This end is not open, so its kernel responds with a reset.
             (Item::Accepted | Item::Refused | Item::Bytes(_) | Item::End, _) => {
                 self.reset_end(line, to.other());
             }
         }
     }
 
-    /// Tells an end of a reset, if the message gets there.
+    /// Sends a reset to one end. It is lost if the link is cut or the host is down on arrival.
     pub(super) fn reset_end(&mut self, line: Line, to: Side) {
         let Some(connection) = self.network.get(line) else { return };
         let (from, host) = connection.way_from(to.other());
@@ -251,20 +256,20 @@ impl World {
         }
     }
 
-    /// An end's kernel finds the connection over; its process is told.
+    /// Closes one end in the kernel and notifies its process.
     fn end_closed(&mut self, line: Line, side: Side) {
         let Some(connection) = self.network.get(line) else { return };
         let end = *connection.end(side);
         self.network.close(line, side);
         if (side, end.phase) == (Side::Acceptor, Phase::Dialling) {
-            // Never accepted: it has no id, and no process knows of it.
+            // The connection was never accepted, so it has no ID and no process to notify.
             return;
         }
         self.hosts[end.host.idx()].conns.remove(&end.conn);
         self.deliver(end.host, Delivery::Closed(end.conn));
     }
 
-    /// A machine closes a connection.
+    /// Closes a connection at the request of a machine.
     pub(super) fn close(&mut self, host: HostId, conn: ConnId) {
         let one = &mut self.hosts[host.idx()];
         one.backlog.retain(|delivery| delivery.conn() != Some(conn));
@@ -274,7 +279,7 @@ impl World {
         }
     }
 
-    /// A sender gets no acknowledgements from now on, if it did until now.
+    /// Starts the sender's acknowledgment timeout, unless it is already running.
     fn fell_silent(&mut self, line: Line, from: Side) {
         let now = self.now;
         let stall_max = self.network.profile.stall_max;
@@ -286,7 +291,7 @@ impl World {
         }
     }
 
-    /// A sender gets acknowledgements again.
+    /// Cancels the sender's acknowledgment timeout.
     fn heard_again(&mut self, line: Line, from: Side) {
         if let Some(connection) = self.network.get(line) {
             connection.lane_from(from).silent_since = None;
@@ -309,7 +314,7 @@ impl World {
         }
     }
 
-    /// A link works again: what waited is sent once more, and acknowledged.
+    /// Schedules the retransmission of waiting items after a link heals or a host comes back.
     pub(super) fn send_again(&mut self, line: Line) {
         for from in [Side::Dialler, Side::Acceptor] {
             let Some(connection) = self.network.get(line) else { return };
