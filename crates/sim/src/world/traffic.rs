@@ -18,7 +18,7 @@ impl World {
 
     /// Removes one cut from a link. Once none is left, waiting data is retransmitted.
     pub fn mend(&mut self, from: HostId, to: HostId) {
-        self.note(|| format!("mend {from} to {to}"));
+        self.note(|| format!("heal {from} to {to}"));
         self.network.mend(from, to);
         for line in self.network.between(from, to) {
             self.send_again(line);
@@ -73,11 +73,11 @@ impl World {
     }
 
     pub(super) fn dial(&mut self, host: HostId, conn: ConnId, address: Address) {
-        assert!(conn.0 < ConnId::ACCEPTED_FROM, "the machine's own range of ids");
-        assert!(address.host.idx() < self.hosts.len(), "an address of a host of this world");
+        assert!(conn.0 < ConnId::ACCEPTED_FROM, "the connection ID is in the range reserved for accepted connections");
+        assert!(address.host.idx() < self.hosts.len(), "the address names an unknown host");
         let line = self.network.dial(host, conn, address.host);
         let before = self.hosts[host.idx()].conns.insert(conn, (line, Side::Dialler));
-        assert!(before.is_none(), "the id of a new connection is new");
+        assert!(before.is_none(), "the connection ID is already in use");
         let at = Moment(self.now.0 + self.network.delay(host, address.host));
         self.queue.push(at, Event::Dialled { line, port: address.port });
         let timeout = self.network.profile.dial_timeout;
@@ -101,7 +101,7 @@ impl World {
         let conn = ConnId(ConnId::ACCEPTED_FROM + host.accepted_next);
         host.accepted_next += 1;
         host.conns.insert(conn, (line, Side::Acceptor));
-        let connection = self.network.get(line).expect("the connection was there just now");
+        let connection = self.network.get(line).expect("the connection was looked up above");
         connection.framing = framing;
         connection.end(Side::Acceptor).conn = conn;
         connection.end(Side::Acceptor).phase = Phase::Open;
@@ -122,10 +122,10 @@ impl World {
 
     pub(super) fn send(&mut self, host: HostId, conn: ConnId, bytes: Vec<u8>) {
         let Some(&(line, side)) = self.hosts[host.idx()].conns.get(&conn) else { return };
-        let connection = self.network.get(line).expect("an end that a process holds is not closed");
+        let connection = self.network.get(line).expect("a connection held by a process exists");
         assert!(
             connection.end(side).phase == Phase::Open,
-            "a frame is sent when the dial succeeded"
+            "cannot send before the connection is open"
         );
         self.counts.frames += 1;
         match connection.framing {
