@@ -1,10 +1,11 @@
-//! What makes a process a member of a cluster: its [`Controller`], its connections ([`Peers`]) and its shards, as one machine.
+//! The state machine of a cluster member, combining its [`Controller`], its connections ([`Peers`])
+//! and its shards.
 //!
-//! [`MemberMachine`] is given the time and an input at a time and hands back what it wants dialled, sent and written. The
-//! shards are the caller's ([`Shards`]), since others step them as well; what they want sent comes back as
-//! [`Input::Messages`].
+//! [`MemberMachine`] takes the current time and one input, and returns the connections to open, the
+//! frames to send and the data to write. The caller owns the shards ([`Shards`]) because other
+//! threads use them too. Their outgoing messages come back as [`Input::Messages`].
 //!
-//! Left out: sockets, files, the tick that calls it. The edge and the simulator run the same machine.
+//! This module has no sockets, files or timers, so the server and the simulator run the same code.
 
 pub mod controller;
 pub mod handshake;
@@ -34,264 +35,250 @@ use crate::membership::controller::{
 use crate::membership::peers::{Call, FOLLOWS, Frames, Lane, PeerOut, Peers};
 use crate::shard::ShardState;
 
-/// The longest list whose memory is kept to be used again: a change of the map has thousands of slots say something.
+/// Maximum capacity of an output list that is kept for reuse. A map change can produce messages for
+/// thousands of slots.
 const SPARE_MAX: usize = 64;
-/// While slots that lack copies are being filled, those that are complete are added to them so often.
+/// Interval at which synced replicas are added to their slots while any slot is under-replicated.
 const ADD_EVERY_DEGRADED: Duration = Duration::from_millis(100);
-/// The same while slots only move. Clients notice each new map, which all nodes work on at the same time.
+/// Interval at which synced replicas are added while slots are only migrating. It is longer because
+/// all nodes process a new map at once, which clients notice.
 const ADD_EVERY: Duration = Duration::from_secs(1);
 
-/// The shards of a node, for who steps them one at a time.
+/// Access to a node's shards, one at a time.
 pub trait Steps {
-    /// How many there are whose slots may have copies on other nodes: a power of two, or 0 while this node is alone.
+    /// Returns the number of replicated shards: a power of two, or 0 while the node is standalone.
     fn count(&self) -> usize;
 
-    /// Calls `step` with shard `idx`, under its lock, and takes what the shard then wants done.
+    /// Calls `step` on shard `idx` under its lock, then collects the shard's outputs.
     fn step(&mut self, now: Now, idx: usize, step: impl FnOnce(&mut ShardState));
 
-    /// Looks for the entries that these messages are about, many at a time, so that the processor has them when each is acted on.
+    /// Looks up the entries for `messages` in bulk, so that they are in the CPU cache when each
+    /// message is applied.
     fn search(&self, messages: &[Message]) -> Vec<Probe>;
 }
 
-/// The same, as its membership steps them.
+/// Extends [`Steps`] with the operations that membership needs.
 pub trait Shards: Steps {
-    /// Has every shard act on `view`; none acts on an older one when this returns.
+    /// Applies `view` to every shard. When this returns, no shard uses an older view.
     fn publish(&mut self, now: Now, view: &Arc<View>);
 }
 
-/// How a process comes into its cluster.
+/// How a process enters its cluster.
 #[derive(Debug)]
 pub enum Origin<'a> {
-    /// It forms one of itself.
+    /// Bootstraps a new single-node cluster.
     Found(Founding),
-    /// It comes back with its part of the metadata log; its memory is gone.
+    /// Restarts from its persisted metadata log, without its cached data.
     Recover(&'a Recovered),
-    /// It is let in by those at its seeds.
+    /// Joins an existing cluster through its seeds.
     Join,
 }
 
-/// What can happen to a participant.
+/// An input to a [`MemberMachine`].
 #[derive(Debug)]
 pub enum Input<'a> {
-    /// It begins: the first input.
+    /// Starts the machine. Must be the first input.
     Start,
-    /// 10 ms have passed, or more while this node is alone.
+    /// A timer tick: every 10 ms, or less often while the node is standalone.
     Tick,
-    /// Copies that are being filled may be sent more; see [`MemberMachine::is_transferring`].
+    /// Allows sending more data to syncing replicas. See [`MemberMachine::is_transferring`].
     Transfer {
-        /// So many bytes, but whole entries.
+        /// Byte budget. It can be exceeded because entries are never split.
         len: usize,
     },
-    /// A connection that was asked for is open.
+    /// An outbound connection was established.
     Opened {
-        /// Its number.
         connection: u64,
     },
-    /// A connection that was asked for was refused: nothing listens there.
+    /// An outbound connection was refused: nothing listens at the address.
     Refused {
-        /// Its number.
         connection: u64,
     },
-    /// Somebody has dialled this node.
+    /// An inbound connection was accepted.
     Accepted {
-        /// The number that the connection gets.
+        /// Id assigned to the connection by the caller.
         connection: u64,
     },
-    /// A connection has ended, or was not opened in time.
+    /// A connection was closed, or the attempt to connect timed out.
     Closed {
-        /// Its number.
         connection: u64,
     },
-    /// A frame came.
+    /// A frame was received.
     Received {
-        /// On which connection.
         connection: u64,
-        /// The frame.
         frame: &'a [u8],
     },
-    /// An open connection has so much to send already that this frame of [`Output::Send`] was not taken.
+    /// A frame from [`Output::Send`] was rejected because the connection's send queue is full.
     NotTaken {
-        /// Its number.
         connection: u64,
-        /// The frame.
         frame: Vec<u8>,
     },
-    /// The machine's clocks have parted since the last input.
+    /// The host's clocks have diverged since the last input.
     ClockJumped,
-    /// A member has said something about slots, on a connection that was given to others ([`Output::SlotsOpen`]). To be told with
-    /// the next tick, however much it was.
+    /// A member sent replication messages on a connection read elsewhere ([`Output::SlotsOpen`]).
+    /// Report this once with the next tick, regardless of the number of messages.
     Heard {
-        /// Who.
         from: Member,
     },
-    /// The same of a connection of [`Output::RequestsOpen`]. It shows that the link is not cut; unlike what is said about slots it clears no suspicion.
+    /// A member sent frames on an [`Output::RequestsOpen`] connection. This shows that the link is
+    /// up but, unlike replication messages, does not clear a suspicion.
     HeardRequests {
-        /// Who.
         from: Member,
     },
-    /// What was to be written is on the disk.
+    /// The last [`Output::Write`] is durable.
     Persisted,
-    /// The shards want this sent.
+    /// Outgoing replication messages from the shards.
     Messages {
-        /// To whom, and what.
         messages: Frames,
     },
-    /// An operator's command, for the metadata leader. It may be lost: whoever asks looks at the map, and asks again.
+    /// An operator command for the metadata leader. It may be lost, so the caller must check the
+    /// map and retry.
     Operate {
-        /// The command.
         command: Command,
     },
-    /// An operator says that most voters of the metadata are gone for good, and that this node is to decide alone.
+    /// An operator declares the quorum permanently lost and makes this node the only voter.
     TakeOver,
-    /// What this node's slots cost; to be told every [`ringhold_cluster::balancer::REPORT_EVERY`].
+    /// The load of this node's slots, to be reported every
+    /// [`ringhold_cluster::balancer::REPORT_EVERY`].
     Load {
-        /// The figures, see [`crate::commands::load_report`].
+        /// See [`crate::commands::load_report`].
         report: Box<LoadReport>,
     },
-    /// A frame of [`crate::forward_frame`] is to be sent.
+    /// Sends a [`crate::forward_frame`] frame to a member.
     Request {
-        /// To whom.
         to: Member,
-        /// The frame.
         frame: Vec<u8>,
     },
 }
 
-/// What a participant wants done, in this order.
+/// An action requested by a [`MemberMachine`]. Outputs must be performed in order.
 #[derive(Debug)]
 pub enum Output {
-    /// To be dialled; answered by [`Input::Opened`], [`Input::Refused`] or [`Input::Closed`].
+    /// Open a connection, then report [`Input::Opened`], [`Input::Refused`] or [`Input::Closed`].
     Connect {
-        /// The connection's number from now on.
+        /// Id of the new connection.
         connection: u64,
-        /// Where.
         address: Arc<str>,
     },
-    /// To be sent.
+    /// Send a frame on a connection.
     Send {
-        /// On which connection.
         connection: u64,
-        /// One frame.
         frame: Vec<u8>,
     },
-    /// This connection to a member is open: what is for it ([`Input::Messages`], [`Input::Request`]) may also be sent on it
-    /// directly from now on, once all that was wanted before is done.
+    /// An outbound connection to a member is open. Once all earlier outputs are performed, the
+    /// caller may write to it directly instead of using [`Input::Messages`] or [`Input::Request`].
     ChannelOpen {
-        /// The member.
         to: Member,
-        /// What the connection is for.
         lane: Lane,
-        /// Its number.
         connection: u64,
     },
-    /// All that comes on this connection is messages about slots, from now on. Whoever has the shards may take it, read them
-    /// ([`crate::membership::peers::messages_in`], [`receive`]) in place of [`Input::Received`], and tell [`Input::Heard`]. That it has ended is still to be told.
+    /// From now on, this inbound connection carries only replication messages.
+    ///
+    /// The owner of the shards may read it directly ([`crate::membership::peers::messages_in`],
+    /// [`receive`]) and report [`Input::Heard`] instead of [`Input::Received`]. The end of the
+    /// connection must still be reported.
     SlotsOpen {
-        /// Its number.
         connection: u64,
-        /// Who is there.
         from: Member,
     },
-    /// All that comes on this connection is frames of [`crate::forward_frame`], from now on. Once all that was wanted before is done anybody may read
-    /// them, in place of [`Input::Received`] and [`Output::Request`], and tell [`Input::HeardRequests`]. That it has ended is still to be told.
+    /// From now on, this inbound connection carries only [`crate::forward_frame`] frames.
+    ///
+    /// Once all earlier outputs are performed, any thread may read it directly and report
+    /// [`Input::HeardRequests`], bypassing [`Input::Received`] and [`Output::Request`]. The end of
+    /// the connection must still be reported.
     RequestsOpen {
-        /// Its number.
         connection: u64,
-        /// Who is there.
         from: Member,
     },
-    /// To be closed, once what was sent before is on its way.
+    /// Close a connection after flushing the frames already sent on it.
     Close {
-        /// Which connection.
         connection: u64,
     },
-    /// To be written and synced; then [`Input::Persisted`].
+    /// Write and sync the metadata log, then report [`Input::Persisted`].
     Write {
-        /// What.
         write: Write,
     },
-    /// Another member sent a frame of [`crate::forward_frame`].
+    /// Another member sent a [`crate::forward_frame`] frame.
     Request {
-        /// Who.
         from: Member,
-        /// The frame.
         frame: Vec<u8>,
     },
-    /// These frames of [`Input::Request`] were never sent, and will not be.
+    /// These frames from [`Input::Request`] were not sent and never will be.
     Unsent {
-        /// To whom.
         to: Member,
-        /// The frames.
         frames: Vec<Vec<u8>>,
     },
-    /// What was sent to a member by [`Input::Request`] and is not answered by now may have arrived or not.
+    /// All unanswered [`Input::Request`] frames sent to this member are in doubt: they may or may
+    /// not have arrived.
     Lost {
-        /// The member.
         to: Member,
     },
-    /// Another cluster knows this process's name, and this process may follow it: one that founded a cluster of its own,
-    /// in which it is alone. Said again with each tick while the other one waits.
+    /// Another cluster recalls this process by name, and the process may join because it is the
+    /// only member of the cluster that it bootstrapped. Repeated on every tick while the recall is
+    /// pending.
     Called {
-        /// Where [`crate::membership::peers::FOLLOWS`] is the answer.
+        /// The connection on which to reply with [`crate::membership::peers::FOLLOWS`].
         connection: u64,
-        /// The call.
         call: Call,
     },
-    /// Whoever is on a connection speaks another version of the protocol than [`crate::membership::peers::PEER_VERSION`].
+    /// The peer uses a protocol version other than [`crate::membership::peers::PEER_VERSION`].
     OtherVersion {
-        /// The connection, which is closed next.
+        /// The connection, which is about to be closed.
         connection: u64,
-        /// The version.
+        /// The peer's version.
         version: u8,
     },
-    /// Somebody broke a rule of the protocol.
+    /// A peer violated the protocol.
     Misbehaved {
-        /// Who.
         from: Sender,
     },
-    /// Another live process has this one's name: this one has to end. Nothing happens any more.
+    /// Another live process has this node's name, so this process must exit. The machine ignores
+    /// further inputs.
     NameTaken,
-    /// The cluster has declared this member dead: what it holds is void. Nothing happens any more.
+    /// The cluster has declared this member dead, so its data is invalid. The machine ignores
+    /// further inputs.
     Superseded,
 }
 
-/// Bytes for the file of the metadata log; see [`ringhold_cluster::meta::disk`].
+/// A write to the metadata log file. See [`ringhold_cluster::meta::disk`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Write {
-    /// To its end.
+    /// Append these bytes.
     Append(Vec<u8>),
-    /// In place of all of it, by another file and a rename.
+    /// Replace the whole file atomically, by writing a new file and renaming it.
     Replace(Vec<u8>),
 }
 
-/// One node of a cluster, or one that wants to be.
+/// The state machine of a node that is a cluster member or is joining a cluster.
 #[derive(Debug)]
 pub struct MemberMachine {
     core: Controller,
     peers: Peers,
-    /// Whose log is written.
+    /// Header of the log file, which identifies its owner.
     header: Header,
     is_over: bool,
-    /// What the core wanted before the first input.
+    /// Controller outputs produced before [`Input::Start`].
     first: Vec<CoreOutput>,
-    /// The shard whose transfers are next.
+    /// The next shard to send transfer data, in round-robin order.
     transfer_shard: usize,
     is_transferring: bool,
-    /// When copies that are complete were last added to their slots.
+    /// When synced replicas were last added to their slots.
     added_at: Instant,
-    /// How often they are, by the map of this index.
+    /// The cached interval between replica additions, and the index of the map that it was computed
+    /// from.
     add_every: (MapIdx, Duration),
     overdrawn: usize,
     clock_offset: Duration,
-    /// The last call of another cluster, and the connection that it stands with.
+    /// The pending recall from another cluster, with the connection that it arrived on.
     called: Option<(u64, Call)>,
-    /// Empty, for what the connections want: its memory is used again.
+    /// An empty list for the outputs of [`Peers`], kept to reuse its allocation.
     spare: Vec<PeerOut>,
 }
 
 impl MemberMachine {
-    /// A process that comes into its cluster by `origin`, at `seeds` if it needs any. The connections that it asks for
-    /// have numbers from `dialled_from` on; those that are accepted must be below.
+    /// Creates the machine for a process that enters its cluster as `origin` specifies, using
+    /// `seeds` if needed. Outbound connections get ids from `dialled_from` upward, so the ids of
+    /// accepted connections must be lower.
     #[must_use]
     pub fn new(
         now: Now,
@@ -329,37 +316,40 @@ impl MemberMachine {
         }
     }
 
-    /// Its part of the cluster.
+    /// Returns the controller.
     #[must_use]
     pub fn core(&self) -> &Controller {
         &self.core
     }
 
-    /// Whether this node fills copies of others: there is something for [`Input::Transfer`].
+    /// Returns whether this node is syncing replicas on other nodes, that is, whether
+    /// [`Input::Transfer`] has work to do.
     #[must_use]
     pub fn is_transferring(&self) -> bool {
         self.is_transferring
     }
 
-    /// How many bytes the last [`Input::Transfer`] has sent beyond what it was allowed: entries are whole.
+    /// Returns the number of bytes by which the last [`Input::Transfer`] exceeded its budget in
+    /// order to complete an entry.
     #[must_use]
     pub fn overdrawn(&self) -> usize {
         self.overdrawn
     }
 
-    /// How far the clocks of slots that it took over were ahead of its own with the last tick, at most.
+    /// Returns the largest amount by which the clock of a slot that this node took over was ahead
+    /// of the local clock at the last tick.
     #[must_use]
     pub fn clock_offset(&self) -> Duration {
         self.clock_offset
     }
 
-    /// Whether it and all with whom it exchanges heartbeats hear each other directly.
+    /// Returns whether the direct links to all heartbeat peers work in both directions.
     #[must_use]
     pub fn hears_all(&self) -> bool {
         self.peers.are_all_heard()
     }
 
-    /// How many members it reaches only through a third.
+    /// Returns the number of members that are reachable only through a relay.
     #[must_use]
     pub fn cut_links(&self) -> usize {
         self.peers.around().count()
@@ -421,7 +411,7 @@ impl MemberMachine {
         self.on_peers(now, peer, shards, out);
     }
 
-    /// Steps the core, and does everything that comes of it.
+    /// Steps the controller and handles all resulting outputs.
     fn with_core(
         &mut self,
         now: Now,
@@ -591,7 +581,7 @@ impl MemberMachine {
         }
     }
 
-    /// Says that another cluster calls, if this process may follow.
+    /// Emits the pending recall, if this process may accept it.
     fn repeat_call(&self, out: &mut Vec<Output>) {
         if let Some((connection, call)) = &self.called
             && self.core.may_follow(call)
@@ -632,8 +622,8 @@ impl MemberMachine {
         self.on_peers(now, peer, shards, out);
     }
 
-    /// Whether copies that are complete wait for more. Each addition gives every node a new map: while there are more to come they are
-    /// made together.
+    /// Returns whether to delay adding synced replicas. Every addition sends a new map to all
+    /// nodes, so additions are batched while more transfers are in progress.
     fn may_gather(&mut self, now: Instant) -> bool {
         if !self.is_transferring {
             return false;
@@ -646,7 +636,8 @@ impl MemberMachine {
         now.since(self.added_at) < self.add_every.1
     }
 
-    /// Gives shards their turns to send data of slots, until `len` bytes are sent or none has any.
+    /// Lets the shards send transfer data in round-robin order until `len` bytes are sent or no
+    /// data is left.
     fn transfer(&mut self, now: Now, len: usize, shards: &mut impl Shards) {
         let (count, mut left) = (shards.count(), isize::try_from(len).unwrap_or(isize::MAX));
         (self.is_transferring, self.overdrawn) = (false, 0);
@@ -661,7 +652,7 @@ impl MemberMachine {
             self.transfer_shard = (idx + 1) & (count - 1);
             if left <= 0 {
                 self.overdrawn = left.unsigned_abs();
-                // The next one may have some as well.
+                // The remaining shards may also have data to send.
                 self.is_transferring = true;
                 return;
             }
@@ -669,19 +660,21 @@ impl MemberMachine {
     }
 }
 
-/// The shard of a slot; a node alone has no copies that anybody could say something about.
+/// Returns the index of the shard that holds `slot`, or `None` on a standalone node, which has no
+/// replicated shards.
 fn shard_of(slot: Slot, shards: usize) -> Option<usize> {
     shards.checked_sub(1).map(|mask| slot.index() & mask)
 }
 
-/// Hands the messages of a member to the shards, each of which is taken once.
+/// Delivers a member's replication messages to the shards, locking each shard once.
 pub fn receive(now: Now, from: Member, messages: &[Message], shards: &mut impl Steps) {
     let count = shards.count();
     if count == 0 {
         return;
     }
     let probes = shards.search(messages);
-    // Those of a shard together, and in their order. (By counting: there are more messages than shards.)
+    // Group the messages by shard, preserving their order. Counting sort is used because messages
+    // outnumber shards.
     let mut ends = vec![0; count];
     let shard_of = |message: &Message| message.slot.index() & (count - 1);
     messages.iter().for_each(|message| ends[shard_of(message)] += 1);

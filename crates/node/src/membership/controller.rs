@@ -1,12 +1,13 @@
-//! The part of a node that is one of a cluster: the map, the metadata log, members, leases, failover and placement.
+//! A node's control plane: the cluster map, the metadata log, membership, leases, failover and
+//! placement.
 //!
-//! [`Controller`] is given the time and an input at a time, and hands back what it wants sent, written and published. It owns
-//! the [`View`] that the node's shards act on: [`Output::Publish`] hands out a newer one, and [`Input::Applied`] says that
-//! every shard acts on it. Between the two no heartbeat is answered, so that no lease is granted that a shard's fence
-//! does not know of.
+//! [`Controller`] takes the current time and one input, and returns what to send, persist and
+//! publish. It owns the [`View`] that the node's shards use. [`Output::Publish`] distributes a new
+//! view, and [`Input::Applied`] confirms that every shard has applied it. Heartbeats are not
+//! answered in between, so the node never grants a lease that a shard's fence does not account for.
 //!
-//! What a node is to the metadata: a *voter* or *learner* has a part of the log; an *observer* has the map alone, and is
-//! sent what is committed. All are members once they are registered.
+//! A *voter* or *learner* holds a replica of the metadata log. An *observer* holds only the map and
+//! is sent the committed entries. All three are members once registered.
 
 mod joining;
 mod leader_duties;
@@ -42,194 +43,179 @@ use ringhold_types::time::{Duration, Instant};
 
 use leader_duties::Leading;
 
-/// Between two questions for the leader, for the map, or to be registered.
+/// Interval between retries of leader queries, map requests and registration.
 const ASK_EVERY: Duration = Duration::from_millis(20);
-/// A voter whose connection to the leader was refused waits so long for each that is before it, then stands for
-/// election.
+/// Election delay per rank. When the leader refuses connections, a voter waits this long for each
+/// voter ahead of it before it campaigns.
 const CAMPAIGN_RANK: Duration = Duration::from_millis(20);
 
-/// What this process is.
+/// The identity of this process.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Its name in the cluster.
+    /// Node name, unique within the cluster.
     pub name: NodeName,
-    /// What it says of itself.
+    /// The details that the process announces when it registers.
     pub announced: Announcement,
-    /// Whence its election time-outs come; equal seeds give equal runs.
+    /// Seed for the election timeouts. Equal seeds give identical runs.
     pub seed: u64,
-    /// Whether it keeps its part of the metadata log on a disk.
+    /// Whether the metadata log is persisted to disk.
     pub durability: Durability,
 }
 
-/// Who sent something.
+/// The sender of a control message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Sender {
-    /// A member; its connection proved it.
+    /// A member, as identified by its connection.
     Member(Member),
-    /// A part of the metadata log; it may be no member yet.
+    /// A Raft peer, which may not be a member yet.
     Voter(RaftId),
-    /// Somebody on this connection, who is none yet.
+    /// An unregistered process, identified by its connection id.
     Stranger(u64),
 }
 
-/// To whom something is sent.
+/// The destination of a control message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum To {
     /// A member.
     Member(Member),
-    /// A part of the metadata log, whichever member it is now.
+    /// A Raft peer, regardless of which member currently has this id.
     Voter(RaftId),
-    /// Every address that the process was told to join at.
+    /// All seed addresses.
     Seeds,
-    /// Who asked on this connection.
+    /// The unregistered process that sent a request on this connection.
     Stranger(u64),
 }
 
-/// How a dial ended.
+/// The outcome of probing a member's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialled {
-    /// Nothing listens there: the process is gone.
+    /// The connection was refused, so the process is gone.
     Refused,
-    /// A process answered, which drew this nonce.
+    /// A process replied with its nonce.
     Answered {
-        /// The nonce.
         nonce: u128,
     },
-    /// Nobody answered in time.
+    /// No reply arrived in time.
     Silent,
 }
 
-/// What can happen to a core.
+/// An input to the [`Controller`].
 #[derive(Debug)]
 pub enum Input {
-    /// 10 ms have passed. Only while every shard makes progress: a node that hangs must lose its leases.
+    /// A 10 ms timer tick. Send it only while every shard makes progress, because a hung node must
+    /// lose its leases.
     Tick {
-        /// Whether this node has hardly any room left for copies.
+        /// Whether this node has almost no memory left for replicas.
         is_short: bool,
     },
-    /// A message came.
+    /// A control message was received.
     Received {
-        /// Of whom.
         from: Sender,
-        /// The message.
         control: Control,
     },
-    /// Something about a slot came from a member: it is alive.
+    /// A member sent a replication message, which shows that it is alive.
     Heard {
-        /// The member.
         from: Member,
     },
-    /// The connection to a member was reset and the next one was refused: its process is gone.
+    /// The connection to a member was reset and the reconnect was refused, so its process is gone.
     Refused {
-        /// The member.
         member: Member,
     },
-    /// Whoever is at the address of a member has closed the connection at once: it may be another process.
+    /// The process at a member's address closed the connection immediately, so it may be a
+    /// different process.
     SentAway {
-        /// The member.
         member: Member,
     },
-    /// A dial that was asked for has ended.
+    /// A probe requested by [`Output::Dial`] has finished.
     Dialled {
-        /// The member whose address was dialled.
+        /// The member whose address was probed.
         member: Member,
-        /// How.
         outcome: Dialled,
     },
-    /// The machine's clocks have parted: what was measured by them does not count (section 13).
+    /// The host's clocks have diverged, so earlier time measurements are invalid
+    /// (docs/design/replication.md, section 13).
     ClockJumped,
-    /// What was to be persisted is on the disk.
+    /// The last [`Output::Persist`] is durable.
     Persisted,
-    /// Every shard acts on the map of this index.
+    /// Every shard has applied the map with this index.
     Applied {
-        /// The index.
         idx: MapIdx,
     },
-    /// What the shards ask of the metadata, decided on the map of this index.
+    /// Metadata changes proposed by the shards.
     Propose {
-        /// For which slots.
+        /// The proposals, each with its slots.
         proposals: Proposals,
-        /// The index.
+        /// Index of the map that the proposals are based on.
         as_of: MapIdx,
     },
-    /// The process that was called back follows, and has no log.
+    /// A recalled process has agreed to join and has no metadata log.
     Followed {
-        /// Its node.
         node: NodeId,
     },
-    /// An operator says that most voters are gone for good: this node is to be the only one.
+    /// An operator declares the quorum permanently lost and makes this node the only voter.
     TakeOver,
-    /// What this node's slots cost.
+    /// The load of this node's slots.
     Load {
-        /// The figures.
         report: Box<LoadReport>,
     },
-    /// An operator's command.
+    /// An operator command.
     Operate {
-        /// The command.
         command: Command,
     },
 }
 
-/// What a core wants done.
+/// An action requested by the [`Controller`].
 #[derive(Debug)]
 pub enum Output {
-    /// To be sent.
+    /// Send a control message.
     Send {
-        /// To whom.
         to: To,
-        /// What.
         control: Control,
     },
-    /// To be handed to every shard; then [`Input::Applied`].
+    /// Apply this view to every shard, then report [`Input::Applied`].
     Publish {
-        /// The view.
         view: Arc<View>,
     },
-    /// A wish of the metadata leader to the shards of this node.
+    /// Pass a migration order from the metadata leader to this node's shards.
     Wish {
-        /// The wish.
         wish: MigrationOrder,
     },
-    /// The registered address of a member is to be dialled, with a new connection.
+    /// Probe a member's registered address on a new connection.
     Dial {
-        /// The member.
         member: Member,
     },
-    /// Whoever is at the registered address of a node that is gone is to be told of this cluster.
+    /// Send a recall to the registered address of a missing node.
     Call {
-        /// The node.
         node: NodeId,
     },
-    /// To be written and synced; then [`Input::Persisted`].
+    /// Write and sync the metadata log, then report [`Input::Persisted`].
     Persist {
-        /// What.
         persist: Persist,
     },
-    /// This incarnation is dead for the cluster: everything is to be dropped, and the process registers anew.
+    /// The cluster has declared this incarnation dead. The process must drop all its state and
+    /// register again.
     Superseded,
-    /// Another live process has this one's name: it has to end.
+    /// Another live process has this node's name, so this process must exit.
     NameTaken,
-    /// A peer's message of the metadata log broke a rule; its connection is to be closed.
+    /// A peer violated the protocol, and its connections must be closed.
     Misbehaved {
-        /// Who sent it.
         from: Sender,
     },
 }
 
-/// The cluster's part of a node.
+/// The control plane of one node.
 pub struct Controller {
     identity: Identity,
     me: Option<Member>,
     log: Option<MetaLog>,
-    /// The newest map, of the log or as an observer.
+    /// The newest known map, taken from the log or received as an observer.
     map: Arc<Map>,
-    /// The entries that led to it, as far as they came from others.
+    /// The entries that led to `map`, if they were received from other nodes.
     history: History,
     view: Arc<View>,
-    /// What every shard has applied.
+    /// Index of the newest map that every shard has applied.
     applied: MapIdx,
-    /// Heartbeats that came while a view was being applied, of each member the last.
+    /// Each member's latest heartbeat that was deferred while a view was being applied.
     asked: BTreeMap<Member, Beat>,
     heartbeats: Heartbeats,
     accuser: FailoverProposer,
@@ -239,22 +225,23 @@ pub struct Controller {
     meta_id: u64,
     meta_sent: VecDeque<(u64, Instant)>,
     meta_sent_at: Instant,
-    /// The send time of the last metadata heartbeat that was answered.
+    /// Send time of the latest metadata heartbeat that the leader acknowledged.
     meta_answered: Instant,
     told_suspects: BTreeSet<Member>,
-    /// Whom this node talks to through a third member.
+    /// The members that this node reaches through a relay.
     around: Vec<Member>,
-    /// Whether this node votes, as the leader last said.
+    /// Whether this node is a voter, according to the leader's last reply.
     is_voter: bool,
     leading: Option<Leading>,
-    /// The last round of answers that a quorum was asked to confirm; never used twice by one voter.
+    /// Number of the last read-index round. A voter never reuses a number.
     round: u64,
     campaign_at: Option<Instant>,
-    /// The node that was called back last.
+    /// The most recently recalled node.
     called: NodeId,
-    /// The other one of two nodes, which decided, and ended while this one was in touch with it.
+    /// In a two-node cluster: the other node, if it was the sole voter and its process ended while
+    /// in contact with this one.
     bereft_of: Option<NodeId>,
-    /// To be proposed by this leader with the end of the step.
+    /// Commands that this leader will propose at the end of the step.
     commands: Vec<Command>,
     is_superseded: bool,
 }
@@ -269,7 +256,8 @@ impl std::fmt::Debug for Controller {
 }
 
 impl Controller {
-    /// A node that forms a cluster of itself: it leads its metadata and serves every slot at once.
+    /// Bootstraps a single-node cluster. The node immediately leads the metadata log and serves
+    /// every slot.
     #[must_use]
     pub fn found(
         now: Instant,
@@ -286,13 +274,14 @@ impl Controller {
         core
     }
 
-    /// A node that wants to become a member of the cluster at its seeds.
+    /// Creates the controller of a node that joins a cluster through its seeds.
     #[must_use]
     pub fn join(now: Instant, identity: Identity) -> Self {
         Self::new(now, identity, None)
     }
 
-    /// A voter that comes back with its part of the log. It registers anew: its memory is gone.
+    /// Creates the controller of a voter that restarts from its persisted log. The node registers
+    /// again because its cached data is gone.
     #[must_use]
     pub fn recover(
         now: Instant,
@@ -313,7 +302,8 @@ impl Controller {
             me: Member::default(),
             leases: Arc::new(Leases::default()),
         };
-        // Drawn by this process alone, so no other process's rounds are taken for its own.
+        // Start from this process's random nonce, so that rounds of other processes are not
+        // mistaken for its own.
         let round = u64::try_from(identity.announced.nonce >> 65).unwrap_or(0);
         Self {
             identity,
@@ -346,48 +336,50 @@ impl Controller {
         }
     }
 
-    /// Which member this node is, once it is registered.
+    /// Returns this node's member id, or `None` before it is registered.
     #[must_use]
     pub fn me(&self) -> Option<Member> {
         self.me
     }
 
-    /// The newest map that it knows; shards may act on an older one for a moment.
+    /// Returns the newest known map. The shards may briefly use an older one.
     #[must_use]
     pub fn map(&self) -> &Arc<Map> {
         &self.map
     }
 
-    /// Takes whom this node talks to through a third member, around a cut link: the leader counts them against a sick node.
+    /// Sets the members that this node reaches through a relay. The leader uses them as evidence
+    /// when it identifies a faulty node.
     pub fn set_around(&mut self, members: Vec<Member>) {
         self.around = members;
     }
 
-    /// What was last published to the shards.
+    /// Returns the view most recently published to the shards.
     #[must_use]
     pub fn view(&self) -> &Arc<View> {
         &self.view
     }
 
-    /// Its part of the metadata log; `None`: it observes.
+    /// Returns this node's replica of the metadata log, or `None` on an observer.
     #[must_use]
     pub fn log(&self) -> Option<&MetaLog> {
         self.log.as_ref()
     }
 
-    /// Who leads the metadata, as far as it knows.
+    /// Returns the metadata leader, if one is known.
     #[must_use]
     pub fn leader(&self) -> Option<Member> {
         self.leader.map(|(_, member)| member)
     }
 
-    /// The members that it exchanges heartbeats with.
+    /// Returns the members that this node exchanges heartbeats with.
     #[must_use]
     pub fn peers(&self) -> BTreeSet<Member> {
         self.heartbeats.peers().collect()
     }
 
-    /// Whether the cluster needs this node for a majority, as the metadata leader last said: who left is not told by the log.
+    /// Returns whether this node is a voter, according to the metadata leader's last reply. The log
+    /// cannot tell, because a removed voter no longer receives entries.
     #[must_use]
     pub fn is_voter(&self) -> bool {
         self.is_voter
@@ -459,7 +451,7 @@ impl Controller {
         self.call_next(now, out);
     }
 
-    /// Sends to a member, or takes it at once when that is this one.
+    /// Sends a message to a member, or handles it immediately if the member is this node.
     fn send_or_take(&mut self, now: Instant, to: Member, control: Control, out: &mut Vec<Output>) {
         if Some(to) == self.me {
             self.receive(now, Sender::Member(to), control, out);
@@ -475,7 +467,8 @@ impl Controller {
         accused: Option<Member>,
         out: &mut Vec<Output>,
     ) {
-        // Only members are heard. What a process is told before it is one again is said again.
+        // The leader accepts proposals only from members. A command dropped before registration is
+        // retried by its issuer.
         if let Some(leader) = self.leader().filter(|_| self.me.is_some()) {
             self.send_or_take(now, leader, Control::Propose { command, accused }, out);
         }
@@ -486,7 +479,8 @@ impl Controller {
             self.heartbeats.heard(now, member);
         }
         match (control, from) {
-            // A process that is no member yet hears its seeds as strangers; a member believes members alone.
+            // A joining process sees its seeds as unregistered senders. A member accepts these
+            // messages only from members.
             (
                 Control::LeaderIs { .. } | Control::MapEntries { .. } | Control::MapWhole { .. },
                 Sender::Stranger(_),
@@ -526,9 +520,9 @@ impl Controller {
                     out.push(Output::NameTaken);
                 }
             }
-            // It is asked again.
+            // The peer is still starting, and the request will be retried.
             (Control::Starting { .. }, _) => {}
-            // Only members say these, and only voters the last.
+            // Only Raft peers may send Raft messages, and only members may send the others.
             (
                 Control::Beat { .. }
                 | Control::MetaBeat { .. }
@@ -544,14 +538,16 @@ impl Controller {
     fn on_beat(&mut self, now: Instant, from: Member, beat: Beat, out: &mut Vec<Output>) {
         let is_applying = self.applied != self.view.map.idx && !without(Rule::FenceOrder);
         if matches!(beat, Beat::Ask { .. }) && is_applying {
-            // The shards are computing their fences: nothing is granted that they would not know of.
+            // The shards are computing their fences. Defer the reply so as not to grant a lease
+            // that they would miss.
             self.asked.insert(from, beat);
             return;
         }
         if let Beat::Ask { idx, .. } = beat
             && !self.map.is_alive(from)
         {
-            // It goes on by a log that others have left behind, and learns so from the map.
+            // The sender still follows a log that the cluster has abandoned. Send the map so that
+            // it finds out.
             self.send_map(To::Member(from), idx, out);
         }
         let applied = self.applied;
@@ -565,7 +561,7 @@ impl Controller {
         }
     }
 
-    /// All leases are to be earned anew, by what is sent from now on.
+    /// Invalidates all leases. Only heartbeats sent from now on can renew them.
     fn distrust_clock(&mut self) {
         self.heartbeats.distrust();
         self.meta_sent.clear();
@@ -599,7 +595,7 @@ impl Controller {
         is_it.then_some(RaftId(record.announced.raft_id))
     }
 
-    /// What the shards ask goes to the leader, each kind once every [`REPEAT`].
+    /// Sends the shards' proposals to the leader, each kind at most once per [`REPEAT`].
     fn propose(
         &mut self,
         now: Instant,
@@ -629,7 +625,8 @@ impl Controller {
         }
     }
 
-    /// Every shard acts on the newest view: what waited for that goes on.
+    /// Records that the shards have applied map `idx`. If that is the current view, resumes the
+    /// deferred work.
     fn shards_applied(&mut self, now: Instant, idx: MapIdx, out: &mut Vec<Output>) {
         self.applied = self.applied.max(idx);
         if self.applied != self.view.map.idx {
@@ -644,7 +641,7 @@ impl Controller {
         }
     }
 
-    /// Hands the newest map to the shards, unless they are still at the one before.
+    /// Publishes the newest map to the shards, unless they are still applying the previous one.
     fn publish(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.leader = self.leader.filter(|(_, leader)| !self.is_gone(*leader));
         let Some(me) = self.me.or_else(|| self.find_myself()) else { return };
@@ -670,14 +667,15 @@ impl Controller {
         out.push(Output::Publish { view: Arc::clone(&self.view) });
     }
 
-    /// This process in the map, by the nonce it drew.
+    /// Finds this process in the map by its name and nonce.
     fn find_myself(&self) -> Option<Member> {
         let (node, record) = self.map.named(&self.identity.name)?;
         let is_me = record.announced.nonce == self.identity.announced.nonce;
         is_me.then(|| record.member(node))
     }
 
-    /// Whether `to` takes this process's word for the map and who leads: members believe members alone.
+    /// Returns whether `to` accepts the map and the leader from this process. Members accept them
+    /// only from other members.
     fn is_believed_by(&self, to: To) -> bool {
         self.me.is_some() || matches!(to, To::Stranger(_))
     }
@@ -692,7 +690,7 @@ impl Controller {
         if self.map.idx <= have || !self.is_believed_by(to) {
             return;
         }
-        // Its part of the log may be behind what it was told.
+        // The local log may lag behind a map that was received from another node.
         let log = self.log.as_ref().filter(|log| log.map().idx == self.map.idx);
         match log.map_or_else(|| self.history.since(have, &self.map), |log| log.since(have)) {
             Since::Entries(entries) => send(to, Control::MapEntries { entries }, out),
@@ -723,7 +721,7 @@ impl Controller {
 
     fn on_map(&mut self, now: Instant, map: Arc<Map>, out: &mut Vec<Output>) {
         let is_ours = self.map.idx == MapIdx(0) || map.cluster == self.map.cluster;
-        // What is committed is committed, whether the own part of the log has it yet or not.
+        // A committed map is valid even if the local log does not have its entries yet.
         if map.idx > self.map.idx && is_ours {
             self.map = map;
             self.history.clear();
@@ -744,14 +742,14 @@ fn reply_to(from: Sender) -> To {
     }
 }
 
-/// The member whose process has this part of the log.
+/// Returns the live member that has this Raft id.
 fn member_of(map: &Map, id: RaftId) -> Option<Member> {
     let mut nodes = map.nodes();
     let found = nodes.find(|(_, record)| record.is_alive && record.announced.raft_id == id.0);
     found.map(|(node, record)| record.member(node))
 }
 
-/// The last incarnation of a name, as the map has it.
+/// Returns the latest incarnation of `name` in the map, or 0 if the name is unknown.
 fn last_incarnation(map: &Map, name: &NodeName) -> Incarnation {
     map.named(name).map_or(Incarnation(0), |(_, record)| record.incarnation)
 }

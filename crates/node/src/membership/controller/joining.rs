@@ -1,5 +1,5 @@
-//! Becoming a member: finding the cluster, registering, and what the leader does about a name that is in use (section 4,
-//! `Register`).
+//! Joining a cluster: discovering the map and the leader, and registering (`Register` in
+//! docs/design/replication.md, section 4).
 
 use ringhold_cluster::control_message::Control;
 use ringhold_cluster::map::command::Command;
@@ -8,7 +8,8 @@ use ringhold_types::time::Instant;
 use super::{ASK_EVERY, Controller, Output, To, last_incarnation, send};
 
 impl Controller {
-    /// Asks the seeds for the map and the leader, and the leader for a place in the map, until this process is in it.
+    /// Requests the map and the leader from the seeds and known members, and sends the leader a
+    /// registration. Called until this process appears in the map.
     pub(super) fn try_to_register(&mut self, now: Instant, out: &mut Vec<Output>) {
         if now.since(self.asked_leader_at) < ASK_EVERY {
             return;
@@ -30,8 +31,8 @@ impl Controller {
             announced: Box::new(self.identity.announced.clone()),
         };
         if self.log.as_ref().is_some_and(|log| log.is_established()) {
-            // A voter that came back leads before it is a member again: it holds the disk of its predecessor, which is the
-            // proof that that one is gone.
+            // A restarted voter can become leader before it is a member again. It may register
+            // itself, because holding its predecessor's log proves that the predecessor is gone.
             self.keep_command(command);
         } else if let Some(leader) = self.leader() {
             let control = Control::Propose { command, accused: None };

@@ -1,4 +1,5 @@
-//! This node's part of the metadata log: what comes out of it, and what its leader does with what others ask.
+//! Drives this node's replica of the metadata log and, on the leader, handles requests from other
+//! nodes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,22 +21,25 @@ use ringhold_types::time::Instant;
 
 use super::{Controller, Dialled, Output, Sender, To, member_of, reply_to, send};
 
-/// The most commands that wait to be proposed; who asked for one more asks again.
+/// Maximum number of commands waiting to be proposed. Further commands are dropped, and their
+/// senders retry.
 const COMMANDS_MAX: usize = 1024;
-/// The most metadata heartbeats that wait for the next round while the disk is slow; who gets no answer asks again.
+/// Maximum number of metadata heartbeats waiting for the next round while the disk is slow. Further
+/// ones get no reply, and their senders retry.
 const WAITING_MAX: usize = 4096;
-/// The most rounds of answers that wait for a quorum.
+/// Maximum number of read-index rounds waiting for a quorum.
 const ROUNDS_MAX: usize = 64;
 
-/// What only the metadata leader has.
+/// State that exists only on the metadata leader.
 #[derive(Debug)]
 pub(super) struct Leading {
     pub(super) lead: Lead,
-    /// Metadata heartbeats to be answered with the next round.
+    /// Metadata heartbeats to acknowledge in the next round.
     waiting: Vec<(Member, u64)>,
-    /// Rounds that a quorum has not confirmed yet.
+    /// Rounds that a quorum has not confirmed yet, with their heartbeats.
     rounds: BTreeMap<u64, Vec<(Member, u64)>>,
-    /// Processes that want the name of a member that may be alive: that one is being dialled.
+    /// Pending registrations for a name whose current holder may be alive. The holder's address is
+    /// being probed.
     claims: BTreeMap<Member, Claim>,
     pub(super) voters_looked_at: Instant,
 }
@@ -44,14 +48,15 @@ pub(super) struct Leading {
 struct Claim {
     from: Sender,
     nonce: u128,
-    /// Whether it has the member's part of the log: the lock of that directory is free only when the member's process has ended.
+    /// Whether the claimant has the holder's data directory. The directory lock is released only
+    /// when the holder's process has ended.
     has_directory: bool,
     command: Command,
 }
 
 impl Controller {
-    /// Whether nothing that a fault has begun is under way here: it suspects nobody, and as the leader it holds no
-    /// accusation and has nothing to propose or to commit.
+    /// Returns whether no failure handling is in progress: this node suspects no peer and, if it is
+    /// the leader, has no pending failure reports, commands or uncommitted entries.
     #[must_use]
     pub fn is_calm(&self) -> bool {
         let is_committed = |log: &MetaLog| log.last_idx() == log.map().idx.0;
@@ -61,13 +66,14 @@ impl Controller {
             && self.log.as_ref().filter(|log| log.is_leader()).is_none_or(is_committed)
     }
 
-    /// The silent members that wait for an operator, if this node leads; see [`Lead::undeclared`].
+    /// Returns the unresponsive members that await an operator's decision, if this node is the
+    /// leader. See [`Lead::undeclared`].
     #[must_use]
     pub fn undeclared(&self) -> &[Member] {
         self.leading.as_ref().map_or(&[], |leading| leading.lead.undeclared())
     }
 
-    /// Begins with what the log has to hand out.
+    /// Processes the log's initial outputs and starts an election.
     pub(super) fn start_log(&mut self, now: Instant, out: &mut Vec<Output>) {
         self.with_log(now, out, |log, meta| log.ready(meta));
         if self.log.as_ref().is_some_and(|log| !log.is_persisting()) {
@@ -75,7 +81,7 @@ impl Controller {
         }
     }
 
-    /// Steps the log, and carries out what that gives.
+    /// Steps the metadata log and handles its outputs.
     pub(super) fn with_log(
         &mut self,
         now: Instant,
@@ -104,8 +110,9 @@ impl Controller {
         }
     }
 
-    /// The leader sends what is committed to those who have no part of the log. One that is no member again yet would not
-    /// be believed; they ask for what they lack.
+    /// On the leader, sends newly committed entries to the observers. A leader that has not
+    /// re-registered yet sends nothing, because members would reject the message. They request the
+    /// missing entries later.
     fn tell_observers(&self, entries: &[Committed], out: &mut Vec<Output>) {
         let is_told = self.me.is_some() && !entries.is_empty();
         let Some(log) = self.log.as_ref().filter(|log| log.is_leader() && is_told) else {
@@ -121,7 +128,7 @@ impl Controller {
         }
     }
 
-    /// Becomes or ceases to be the leader, as the log says.
+    /// Creates or drops the leader state to match the log's leadership.
     fn follow_leadership(&mut self, now: Instant) {
         let Some(log) = &self.log else { return };
         let term = log.term();
@@ -162,13 +169,14 @@ impl Controller {
         }
         let is_busy = self.log.as_ref().is_none_or(MetaLog::is_persisting);
         if is_busy {
-            // Raft sends again what is not answered.
+            // Dropping the message is safe because Raft retransmits.
             return;
         }
         let mut is_violated = false;
         self.with_log(now, out, |log, meta| {
             let refused = log.step(id, message, meta).err();
-            // A voter that was removed, or is new, may say something before one of the two has heard of that.
+            // A removed or newly added voter may send messages before both sides have learned of
+            // the change.
             is_violated = refused.is_some_and(|rule| !matches!(rule, Violation::NotMember { .. }));
         });
         if is_violated {
@@ -176,7 +184,7 @@ impl Controller {
         }
     }
 
-    /// Somebody made this node a learner: it begins with an empty log.
+    /// Creates an empty log, because the leader has added this node as a learner.
     fn begin_log(&mut self) {
         let mine = RaftId(self.identity.announced.raft_id);
         if mine.0 == 0 || self.me.is_none() {
@@ -203,7 +211,8 @@ impl Controller {
             return;
         };
         let mut led = LeadOut::default();
-        // A leader that no majority answers has no say in what its successor may commit.
+        // A leader without a quorum must not influence what its successor may commit, so it ignores
+        // its own suspicions.
         let confirmed_at = self.meta_answered.max(leading.lead.elected_at());
         if Some(member) != self.me || now < confirmed_at.after(RIGHT) {
             leading.lead.hear(now, (member, unheard), &self.map, &mut led);
@@ -217,7 +226,8 @@ impl Controller {
         }
     }
 
-    /// A quorum confirmed that this node leads: those who asked before are answered.
+    /// Acknowledges the heartbeats of `round`, after a quorum has confirmed that this node is still
+    /// the leader.
     fn answer_round(&mut self, now: Instant, round: u64, out: &mut Vec<Output>) {
         let Some(leading) = &mut self.leading else { return };
         let term = leading.lead.term();
@@ -272,13 +282,14 @@ impl Controller {
         }
     }
 
-    /// A process wants a name. When another one that may be alive has it, that one's address is dialled first.
+    /// Handles a registration. If a possibly live member has the name, probes that member's address
+    /// first.
     fn on_claim(&mut self, now: Instant, from: Sender, command: Command, out: &mut Vec<Output>) {
         let Command::Register { name, announced, .. } = &command else { return };
         let holder = self.map.named(name).filter(|(_, record)| record.is_alive);
         let Some((node, record)) = holder else { return self.keep_command(command) };
         if record.announced.nonce == announced.nonce {
-            // It is registered, and asks for the map that says so.
+            // The process is already registered and will see that in the map that it is requesting.
             return;
         }
         let (member, nonce) = (record.member(node), announced.nonce);
@@ -314,7 +325,8 @@ impl Controller {
                 Dialled::Answered { .. } | Dialled::Silent if claim.has_directory => {
                     self.keep_command(claim.command);
                 }
-                // Whoever it is: only its death frees the name.
+                // The holder may still be alive. Its name becomes free only when it is declared
+                // dead.
                 Dialled::Answered { .. } | Dialled::Silent => {}
             }
         }
@@ -343,7 +355,7 @@ impl Controller {
         self.look_after_voters(now, out);
     }
 
-    /// Does what the leader's part wants.
+    /// Handles the outputs of the leader logic.
     fn carry_out(&mut self, now: Instant, led: LeadOut, out: &mut Vec<Output>) {
         led.commands.into_iter().for_each(|command| self.keep_command(command));
         out.extend(led.dials.into_iter().map(|member| Output::Dial { member }));
@@ -359,15 +371,17 @@ impl Controller {
         if let Some(heir) = heir {
             self.with_log(now, out, |log, meta| {
                 if !log.is_persisting() {
-                    // Refused while another transfer is under way; it is tried again with the next tick.
+                    // This fails while another leadership transfer is in progress, and is retried
+                    // on the next tick.
                     let _refused = log.transfer(heir, meta).is_err();
                 }
             });
         }
     }
 
-    /// Proposes what was asked for, as one entry, once the entry before is applied: what is asked again meanwhile, or has
-    /// come too late, is then seen to change nothing, and what comes meanwhile shares the next entry.
+    /// Proposes the queued commands as one entry, once the previous entry has been applied. Waiting
+    /// lets duplicate and outdated commands be recognized as no-ops, and batches the commands that
+    /// arrive in the meantime.
     pub(super) fn propose_commands(&mut self, now: Instant, out: &mut Vec<Output>) {
         if self.commands.is_empty() {
             return;
@@ -380,7 +394,7 @@ impl Controller {
         }
         let term = log.term();
         let mut commands = std::mem::take(&mut self.commands);
-        // What would change nothing is not worth an entry.
+        // Drop commands that would not change the map.
         commands.retain(|command| self.map.is_changed_by(term, command));
         if commands.is_empty() {
             return;
@@ -390,12 +404,12 @@ impl Controller {
             outcome = log.propose(&commands, meta).map(|_| ());
         });
         if let Err(ProposeError::TooLong { .. }) = outcome {
-            // The first half now, the second with the next step.
+            // Propose the first half now and the second half in the next step.
             let half = commands.len() / 2;
             if half > 0 {
                 self.commands = commands[half..].to_vec();
                 self.with_log(now, out, |log, meta| {
-                    // Who asked asks again.
+                    // If this fails too, the senders retry.
                     let _refused = log.propose(&commands[..half], meta).is_err();
                 });
             }

@@ -1,4 +1,4 @@
-//! Who leads the metadata, as far as a node knows, and the heartbeats that it is sent.
+//! Tracks the metadata leader and sends it heartbeats.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,15 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::{ASK_EVERY, Controller, Output, To, send};
 
-/// The metadata heartbeats whose send time is remembered.
+/// Number of recent metadata heartbeats whose send times are kept.
 const META_SENT_MAX: usize = 64;
-/// Without an answer of the leader for so long a node asks who leads.
+/// Time without an acknowledgment from the leader after which a node asks its peers for the current
+/// leader.
 pub(super) const LEADER_LOST: Duration = HEARTBEAT_PERIOD.saturating_mul(3);
 
 impl Controller {
-    /// Tells the metadata leader that this node is there, and looks for the leader when there is none that answers.
+    /// Sends a heartbeat to the metadata leader when one is due, and looks for the leader if it is
+    /// unknown or unresponsive.
     pub(super) fn tell_leader(&mut self, now: Instant, me: Member, out: &mut Vec<Output>) {
         let is_lost = now.since(self.meta_answered) > LEADER_LOST || self.leader.is_none();
         if is_lost && now.since(self.asked_leader_at) >= ASK_EVERY {
@@ -60,25 +62,28 @@ impl Controller {
         self.view.leases.hold_meta(sent_at.after(META_LEASE));
     }
 
-    /// Takes `leader` for the leader of `term`, unless a newer one is known or the map knows it for dead.
+    /// Records `leader` as the leader of `term`, unless a newer leader is known or the map lists it
+    /// as dead.
     pub(super) fn learn_leader(&mut self, term: u64, leader: Member) {
         if self.is_gone(leader) {
             return;
         }
         let is_newer = self.leader.is_none_or(|(known, member)| {
-            // One part of the log leads a term; the process that holds it may have registered anew since.
+            // Each term has one Raft leader, but that node may since have registered a new
+            // incarnation.
             term > known || term == known && member.node == leader.node && leader >= member
         });
         if is_newer {
             if self.leader.map(|(_, member)| member) != Some(leader) {
-                // It is told at once.
+                // Send the new leader a heartbeat immediately.
                 self.meta_sent_at = Instant(0);
             }
             self.leader = Some((term, leader));
         }
     }
 
-    /// Whether the map says that this incarnation is dead; one that it does not know yet is not.
+    /// Returns whether the map lists this incarnation as dead or replaced. An incarnation that is
+    /// not in the map yet counts as alive.
     pub(super) fn is_gone(&self, member: Member) -> bool {
         let record = self.map.node(member.node);
         record.is_some_and(|record| {

@@ -1,7 +1,10 @@
-//! Calling nodes back: a process that starts under a name of this cluster may not know of the others ([`crate::membership::peers::Call`]).
+//! Decides which nodes to recall. A process that restarts under a member's name may not know about
+//! the cluster ([`crate::membership::peers::Call`]).
 //!
-//! The metadata leader calls, and while there is none, whoever has a part of the log, or could do without ([`super::takeover`]). One node is called a tick, each in
-//! its turn: what that costs is bounded, and a node that was lately lost is called as often as its process could notice.
+//! The metadata leader sends the recalls. Without a leader, they are sent by every node that has a
+//! log or could take over without one ([`super::takeover`]). One node is recalled per tick, in
+//! round-robin order. This bounds the cost, yet is frequent enough to reach a recently lost node
+//! while its new process is listening for a recall.
 
 use ringhold_cluster::map::FOUNDER;
 use ringhold_types::id::{Member, NodeId};
@@ -12,7 +15,7 @@ use super::{Controller, Output};
 use crate::membership::peers::Call;
 
 impl Controller {
-    /// Has the next node called whose process is gone.
+    /// Recalls the next missing node.
     pub(super) fn call_next(&mut self, now: Instant, out: &mut Vec<Output>) {
         let Some(me) = self.me.filter(|_| self.is_caller(now)) else { return };
         let gone = |(node, member): &(NodeId, Member)| {
@@ -28,14 +31,14 @@ impl Controller {
         }
     }
 
-    /// Whether it is this node that calls.
+    /// Returns whether this node is responsible for sending recalls.
     fn is_caller(&self, now: Instant) -> bool {
         let is_led = self.leader.is_some() && now.since(self.meta_answered) <= LEADER_LOST;
         self.leading.is_some() || !is_led && (self.log.is_some() || self.bereft_of.is_some())
     }
 
-    /// Somebody else may be at the address of `member`, started so soon after it ended that nobody has missed it yet. If it
-    /// is that member still, a call tells it nothing.
+    /// Handles a connection rejected at `member`'s address. A new process may have started there
+    /// before the old one was missed. If it is still the same member, the recall has no effect.
     pub(super) fn sent_away(&mut self, now: Instant, member: Member, out: &mut Vec<Output>) {
         self.note_end(now, member);
         let was_leader = self.leader() == Some(member) && self.log.is_some();
@@ -44,20 +47,21 @@ impl Controller {
         }
     }
 
-    /// Whether the process of a member that the map has for alive does not answer.
+    /// Returns whether a member that the map lists as alive is unresponsive or refuses connections.
     fn is_gone_silently(&self, now: Instant, member: Member) -> bool {
         self.heartbeats.is_suspect(now, member)
             || self.leading.as_ref().is_some_and(|leading| leading.lead.is_refused(member))
     }
 
-    /// Whether this process is the one that is called, and on its way already, without a log.
+    /// Returns whether the recall is for this process, which is already joining and has no log.
     #[must_use]
     pub fn is_coming(&self, call: &Call) -> bool {
         self.me.is_none() && self.log.is_none() && call.name == self.identity.name
     }
 
-    /// Whether this process may follow the call of a cluster: it has founded one of its own, which nobody has joined and
-    /// in which nothing was decided, and it has the name that is called. What its shards hold is to be asked as well.
+    /// Returns whether this process may accept a recall: it has the recalled name, and it
+    /// bootstrapped its own cluster, which has no other nodes and no namespace definitions. The
+    /// caller must also check that the shards are empty.
     #[must_use]
     pub fn may_follow(&self, call: &Call) -> bool {
         self.me == Some(FOUNDER)

@@ -1,12 +1,13 @@
-//! Taking over a cluster that nobody can decide for any more, because a majority of its voters is gone for good (section 14).
+//! Recovery from permanent quorum loss (docs/design/replication.md, section 14).
 //!
-//! The node that does it begins a new log with the newest map that it knows, as its only voter, and chooses others as any
-//! leader does. Index and term are beyond all of the old log's: members of that one take the new map, and give up their
-//! part of the old log.
+//! The node that takes over starts a new log from its newest map, with itself as the only voter,
+//! and then adds voters like any leader. The new index and term exceed those of the old log, so the
+//! other members accept the new map and discard their old logs.
 //!
-//! An operator says that the others are gone. In one case it is proven: of two nodes the one that decided comes back
-//! without its log, and the other one was in touch with it until it ended. It could not have gone on alone in so short a
-//! time, so the other one has everything that was acknowledged.
+//! Normally an operator must confirm that the voters are gone. Takeover is automatic in one case:
+//! in a two-node cluster, the sole voter restarts without its log, and the other node was in
+//! contact with it until it ended. The voter had no time to continue alone, so the other node has
+//! every acknowledged write.
 
 use std::sync::Arc;
 
@@ -19,20 +20,20 @@ use ringhold_types::time::Instant;
 
 use super::{Controller, Output};
 
-/// Terms that a new log leaves out, so that nothing that is still said of the old one disturbs it.
+/// Number of terms that a new log skips, so that delayed messages of the old log cannot disrupt it.
 const TERMS_SKIPPED: u64 = 1 << 20;
 
 impl Controller {
-    /// Whether a leader whom a majority of the voters follows has answered lately.
+    /// Returns whether a leader backed by a quorum has recently acknowledged a heartbeat.
     #[must_use]
     pub fn is_led(&self, now: Instant) -> bool {
         now.since(self.meta_answered) < LEADERLESS
     }
 
-    /// Makes this node the only voter, unless there is a leader.
+    /// Makes this node the only voter, unless the cluster has a leader.
     pub(super) fn take_over_if_leaderless(&mut self, now: Instant, out: &mut Vec<Output>) {
         let is_persisting = self.log.as_ref().is_some_and(MetaLog::is_persisting);
-        // Who asked asks again.
+        // If the takeover is skipped, the requester retries.
         if !self.is_led(now) && !is_persisting {
             self.take_over(now, out);
         }
@@ -50,7 +51,7 @@ impl Controller {
         self.start_log(now, out);
     }
 
-    /// Gives up the part of a log after which another one was begun.
+    /// Discards the local log if a takeover has superseded it.
     pub(super) fn drop_old_log(&mut self) {
         let newest = self.map.cluster_incarnation;
         let is_old = |log: &MetaLog| {
@@ -61,7 +62,7 @@ impl Controller {
         }
     }
 
-    /// Notes that the process of `member` seems to have ended.
+    /// Records that `member`'s process appears to have ended.
     pub(super) fn note_end(&mut self, now: Instant, member: Member) {
         let map = Arc::clone(&self.map);
         let mut others = map.members().filter(|other| Some(*other) != self.me);
@@ -72,7 +73,7 @@ impl Controller {
         }
     }
 
-    /// The new process of `node` comes into this cluster, and has no log.
+    /// Handles an accepted recall: the new process of `node` is joining and has no log.
     pub(super) fn followed(&mut self, now: Instant, node: NodeId, out: &mut Vec<Output>) {
         if self.bereft_of == Some(node) && self.log.is_none() {
             self.take_over(now, out);
