@@ -1,17 +1,18 @@
-//! The cluster's secret, and how two nodes prove to each other that they know it, before either takes a frame.
+//! Mutual authentication with the cluster secret, performed before a connection carries any frame.
 //!
 //! ```text
-//! who listens   "RHP1" nonce                the nonces are 32 fresh random bytes
-//! who dialled   nonce proof                 proof = HMAC-SHA-256(secret, "dialled" | nonce of the listener | own nonce)
-//! who listens   proof                       the same with "listens"; 32 zeros: the secrets differ
+//! listener   "RHP1" nonce   each nonce is 32 fresh random bytes
+//! dialer     nonce proof    proof = HMAC-SHA-256(secret, "dialled" | listener nonce | dialer nonce)
+//! listener   proof          the same with "listens", or 32 zeros if the secrets differ
 //! ```
 //!
-//! Who dialled proves it first, so nobody is given anything to guess the secret from by dialling alone. Each proof names its
-//! side, so none can be sent back. A cluster without a secret does the same with an empty one: a node that has one and a node
-//! that has none find out. Frames are neither signed nor encrypted after that: who can change packets on the way is not kept
-//! out.
+//! The dialer authenticates first, so merely connecting reveals nothing from which to guess the
+//! secret. Each proof includes its side, which prevents reflection. A cluster without a secret runs
+//! the same handshake with an empty one, so a node with a secret and a node without one detect the
+//! mismatch. Later frames are neither signed nor encrypted, so this does not protect against an
+//! attacker who can modify packets in transit.
 //!
-//! HMAC is that of RFC 2104 over the `sha2` crate.
+//! HMAC follows RFC 2104 and is built on the `sha2` crate.
 
 #[cfg(test)]
 mod tests;
@@ -21,21 +22,21 @@ use std::fmt;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-/// The shortest secret, in bytes: a random one of this length cannot be guessed.
+/// Minimum length of a secret, in bytes. A random secret of this length cannot be guessed.
 pub const SECRET_LEN_MIN: usize = 16;
-/// What who listens says first: these are connections of nodes.
+/// The listener's first bytes, which identify the peer protocol.
 const GREETING: &[u8; 4] = b"RHP1";
 const NONCE_LEN: usize = 32;
 const PROOF_LEN: usize = 32;
-/// Instead of a proof: the other side's was wrong.
+/// Sent instead of a proof when the dialer's proof is wrong.
 const REFUSAL: [u8; PROOF_LEN] = [0; PROOF_LEN];
-/// The bytes that SHA-256 works on at a time.
+/// Block size of SHA-256, in bytes.
 const BLOCK_LEN: usize = 64;
 
-/// Fresh random bytes, for one connection.
+/// Random bytes that are used for only one connection.
 pub type Nonce = [u8; NONCE_LEN];
 
-/// What all nodes of a cluster know, and nobody else.
+/// The secret shared by all nodes of a cluster.
 #[derive(Clone, Default)]
 pub struct Secret(Vec<u8>);
 
@@ -45,10 +46,10 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A text that is too short for a secret.
+/// The error for a secret that is too short.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooShort {
-    /// Its length in bytes.
+    /// Actual length, in bytes.
     pub len: usize,
 }
 
@@ -65,17 +66,17 @@ impl fmt::Display for TooShort {
 impl std::error::Error for TooShort {}
 
 impl Secret {
-    /// The secret that a file's text is, without the space around it.
+    /// Parses the contents of a secret file, ignoring surrounding whitespace.
     ///
     /// # Errors
     ///
-    /// [`TooShort`]: it is under [`SECRET_LEN_MIN`].
+    /// [`TooShort`] if the secret has fewer than [`SECRET_LEN_MIN`] bytes.
     pub fn parse(text: &str) -> Result<Self, TooShort> {
         let text = text.trim();
         if text.len() < SECRET_LEN_MIN {
             return Err(TooShort { len: text.len() });
         }
-        // A hash is as long as HMAC's key may be.
+        // Hash the secret so that the HMAC key fits into one block.
         Ok(Self(Sha256::digest(text).to_vec()))
     }
 
@@ -105,12 +106,12 @@ enum Side {
     Dialled,
 }
 
-/// Why a connection is not one between two nodes of a cluster.
+/// The reason why a handshake failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unproven {
-    /// The other side does not greet as a node does.
+    /// The other side did not send the peer protocol's greeting.
     NoNode,
-    /// The other side has another secret, or none, or this side.
+    /// The secrets differ, or only one side has a secret.
     WrongSecret,
 }
 
@@ -127,46 +128,47 @@ impl fmt::Display for Unproven {
 
 impl std::error::Error for Unproven {}
 
-/// What came of a step.
+/// The result of a handshake step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// More has to come.
+    /// More input is needed.
     Wait,
-    /// This is to be sent, and more has to come.
+    /// Send these bytes, then wait for more input.
     Send(Vec<u8>),
-    /// Both sides know the secret: frames follow, after this if it is not empty.
+    /// Both sides are authenticated. Send these bytes, if any, before the first frame.
     Done(Vec<u8>),
 }
 
-/// One side of the proof, on one connection.
+/// One side of the handshake on a connection.
 #[derive(Clone, Debug)]
 pub struct Handshake {
     secret: Secret,
     side: Side,
     own: Nonce,
-    /// Who dialled: that of the listener, once it has come.
+    /// On the dialer: the listener's nonce, once received.
     other: Option<Nonce>,
 }
 
 impl Handshake {
-    /// The side that listens, and what it sends at once.
+    /// Creates the listener's side and returns it with the greeting to send immediately.
     #[must_use]
     pub fn listens(secret: Secret, own: Nonce) -> (Self, Vec<u8>) {
         let greeting = [&GREETING[..], &own].concat();
         (Self { secret, side: Side::Listens, own, other: None }, greeting)
     }
 
-    /// The side that dialled.
+    /// Creates the dialer's side.
     #[must_use]
     pub fn dialled(secret: Secret, own: Nonce) -> Self {
         Self { secret, side: Side::Dialled, own, other: None }
     }
 
-    /// Takes what it needs off the front of `input`, if that is all there.
+    /// Consumes the next handshake message from the front of `input`, if it is complete.
     ///
     /// # Errors
     ///
-    /// [`Unproven`]: the connection is to be closed, once the bytes that come with the error are sent.
+    /// [`Unproven`] if authentication fails. The caller must send the accompanying bytes and close
+    /// the connection.
     pub fn step(&mut self, input: &mut Vec<u8>) -> Result<Step, (Unproven, Vec<u8>)> {
         match (self.side, self.other) {
             (Side::Listens, _) => {
@@ -201,7 +203,8 @@ impl Handshake {
     }
 }
 
-/// Takes the 32 bytes after the first `before` off `input`, and those before them too; `None`: they are not all there.
+/// Removes `before` bytes and the next 32 from `input` and returns those 32, or `None` if `input`
+/// is too short.
 fn take(input: &mut Vec<u8>, before: usize) -> Option<[u8; 32]> {
     let found = input.get(before..)?.first_chunk().copied()?;
     input.drain(..before + found.len());

@@ -1,4 +1,4 @@
-//! Facts about a core that a script of inputs shows.
+//! Scripted tests of the controller.
 
 mod sick;
 
@@ -31,7 +31,7 @@ fn register(text: &str, after: u32, nonce: u128) -> Command {
     Command::Register { name: name(text), after: Incarnation(after), announced }
 }
 
-/// A cluster whose founder is alone.
+/// Returns the map of a newly bootstrapped single-node cluster.
 fn founded() -> Map {
     let founding = Founding {
         cluster: ClusterId(1),
@@ -42,7 +42,7 @@ fn founded() -> Map {
     Map::founded(founding, name("a"), Announcement::of(1, 7, "a"))
 }
 
-/// A process that knows `map` and is not in it.
+/// Returns the controller of a process that has received `map` but is not registered.
 fn joining(map: &Map) -> Controller {
     let identity = Identity {
         name: name("j"),
@@ -129,7 +129,8 @@ fn a_voter_that_is_no_longer_one_is_not_heard_and_breaks_no_rule() {
     assert!(say(RaftId(77), RaftId(78)), "this is for somebody else");
 }
 
-/// An upper case letter is a node that is gone. Those from `u` to `w` are in one zone, those from `x` on in another.
+/// Asserts the voter changes for a cluster in which each letter is a node. An uppercase letter is a
+/// node that is gone. Nodes `u` to `w` share one zone, and `x` to `z` share another.
 fn voters_become(voters: &str, learners: &str, candidates: &str, expected: &[Change]) {
     let ids = |text: &str| text.bytes().map(|it| RaftId(it.into())).collect::<Vec<_>>();
     let membership =
@@ -184,7 +185,8 @@ fn a_voter_that_is_gone_keeps_its_place_until_another_has_caught_up() {
     voters_become("abcde", "f", "abCDefg", &[add('f'), remove('c')]);
 }
 
-/// Of three nodes the third is killed and replaced under a new name, again and again: the names that it leaves behind decide nothing.
+/// The third node of three is repeatedly killed and replaced under a new name. The abandoned names
+/// must not count toward the cluster size.
 #[test]
 fn nodes_that_are_gone_do_not_make_voters_five() {
     voters_become("abc", "", "abcDEFGHI", &[]);
@@ -216,7 +218,8 @@ fn voters_are_spread_over_zones() {
     voters_become("uxa", "", "uvwxyab", &[learn('b')]);
 }
 
-/// What the leader makes of a process that wants the name `b`, when a dial of the one that has it ends so: whether it is registered.
+/// Returns whether the leader registers a second process under the name `b` when probing the
+/// current holder ends with `outcome`.
 fn takes_name(raft_id: u64, outcome: Dialled) -> bool {
     let mut core = leading();
     admit(&mut core, "b", 2);
@@ -261,14 +264,14 @@ fn a_learner_that_is_gone_makes_room() {
     voters_become("abc", "d", "abc", &[remove('d')]);
 }
 
-/// Registers `text` in the cluster that `core` leads.
+/// Registers a node named `text` in the cluster that `core` leads.
 fn admit(core: &mut Controller, text: &str, nonce: u128) {
     let mut out = Vec::new();
     let input = Input::Operate { command: register(text, 0, nonce) };
     core.step(Instant(1), input, &mut out);
 }
 
-/// The nodes that are called within so many ticks, one after another.
+/// Runs `ticks` ticks and returns the recalled nodes in order.
 fn called(core: &mut Controller, from: u64, ticks: u64) -> Vec<u32> {
     let mut out = Vec::new();
     for tick in 0..ticks {
@@ -280,7 +283,7 @@ fn called(core: &mut Controller, from: u64, ticks: u64) -> Vec<u32> {
     nodes.collect()
 }
 
-/// A node that has founded a cluster, acts on its map, and leads.
+/// Returns the controller of a node that has bootstrapped a cluster and leads it.
 fn leading() -> Controller {
     let identity = Identity {
         name: name("a"),
@@ -300,7 +303,7 @@ fn nodes_that_are_gone_are_called_in_turn() {
     assert_eq!(called(&mut core, 10_000, 3), [], "all are there");
     for node in [2, 4] {
         let member = Member { node: NodeId(node), incarnation: Incarnation(1) };
-        // As the leader itself says it.
+        // Include the term, as the leader does in its own declarations.
         let term = core.log().map(MetaLog::term);
         let command = Command::DeclareDead { member, term };
         core.step(Instant(50_000), Input::Operate { command }, &mut Vec::new());
@@ -325,15 +328,16 @@ fn only_who_is_alone_and_has_the_name_follows_a_call() {
 
 const B: Member = Member { node: NodeId(2), incarnation: Incarnation(1) };
 
-/// The shards of `core` act on its newest view.
+/// Reports that the shards have applied the newest view of `core`.
 fn act(core: &mut Controller) -> Vec<Output> {
     let mut out = Vec::new();
     core.step(Instant(1), Input::Applied { idx: core.view().map.idx }, &mut out);
     out
 }
 
-/// As of two nodes whose first one leaves: the other one is to vote before that, but its process may end before its disk has
-/// anything, and the next one is another voter. Of two votes both are needed.
+/// When the first of two nodes drains, the second must become a voter. If its process ended before
+/// it had persisted anything, it would restart with a new Raft id, and a two-voter quorum would be
+/// lost.
 #[test]
 fn who_has_acknowledged_nothing_of_the_log_gets_no_vote() {
     let mut core = leading();
@@ -358,7 +362,8 @@ fn who_has_acknowledged_nothing_of_the_log_gets_no_vote() {
     assert_eq!((&membership.voters, &membership.learners), (&vec![mine], &vec![RaftId(8)]));
 }
 
-/// A leader with another member, `b`; its shards are about to learn of a third.
+/// Returns a leader with a second member, `b`, whose shards have not yet applied the map that adds
+/// a third.
 fn publishing() -> Controller {
     let mut core = leading();
     act(&mut core);
@@ -376,7 +381,8 @@ fn beat(core: &mut Controller, beat: Beat) -> Vec<Output> {
     out
 }
 
-/// A shard that has computed its fence would not know of what is granted now, and who is granted it not of the map.
+/// A shard that has already computed its fence would miss a lease granted now, and the lease holder
+/// would not learn of the new map.
 #[test]
 fn nothing_is_granted_while_shards_learn_of_a_map() {
     let mut core = publishing();
@@ -392,7 +398,8 @@ fn nothing_is_granted_while_shards_learn_of_a_map() {
     assert!(core.view().leases.granted_until(B.node) > Instant(0));
 }
 
-/// A shard that does not know yet that another member took its slot over would go on answering.
+/// Otherwise, a shard that has not yet seen another member take over its slot would keep serving
+/// it.
 #[test]
 fn a_lease_of_who_knows_a_newer_map_counts_when_the_shards_know_it() {
     let mut core = publishing();
@@ -412,7 +419,8 @@ fn a_lease_of_who_knows_a_newer_map_counts_when_the_shards_know_it() {
     assert!(core.view().leases.held_until(B) > Instant(0));
 }
 
-/// As a virtual machine does that was paused and whose clock was, too: what it asked for before is older than it seems.
+/// This happens when a virtual machine is paused together with its clock: earlier lease requests
+/// are older than they appear.
 #[test]
 fn who_cannot_trust_its_clock_earns_its_leases_anew() {
     let mut core = publishing();
@@ -442,7 +450,7 @@ fn who_cannot_trust_its_clock_earns_its_leases_anew() {
     assert!(core.view().leases.held_until(B) > Instant(0));
 }
 
-/// Each of them fails when its rule is taken out.
+/// Each test must fail when its rule is disabled.
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_has_its_history() {

@@ -1,8 +1,10 @@
-//! Who votes on the metadata: the leader chooses 1, 3 or 5 (section 14).
+//! Voter selection: the metadata leader maintains 1, 3 or 5 voters (docs/design/replication.md,
+//! section 14).
 //!
-//! A voter that is gone is swapped for a member that has caught up as a learner, in one joint change; there are never two
-//! voters or four. While there is nobody to take its place it keeps it, but two of five that are gone leave three. Voters are
-//! spread over zones: one of a zone that has two more than another is swapped in the same way.
+//! A lost voter is replaced by a caught-up learner in one joint change, so there are never two or
+//! four voters. A lost voter stays until a replacement is available, except that five voters shrink
+//! to three when two are lost. Voters are also spread across zones: if one zone has two more voters
+//! than another, one of them is replaced in the same way.
 
 use ringhold_cluster::map::node::NodeRecord;
 use ringhold_cluster::meta::MetaLog;
@@ -12,15 +14,16 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::{Controller, Output};
 
-/// Between two looks.
+/// Interval between checks of the voter set.
 const LOOK: Duration = Duration::from_millis(100);
-/// A voter that was not heard for so long is swapped; one whose process refuses a dial at once.
+/// Time after which an unresponsive voter is replaced. A voter that refuses connections is replaced
+/// immediately.
 const SILENT: Duration = Duration::from_secs(10);
-/// A learner may lack so many entries when it becomes a voter.
+/// Maximum number of entries by which a learner may lag when it is promoted to voter.
 const BEHIND_MAX: u64 = 64;
-/// From so many nodes on there are five voters.
+/// Minimum number of nodes for five voters.
 const FIVE_FROM: usize = 7;
-/// Of no more nodes that are there three vote better than five.
+/// With at most this many nodes present, five voters are reduced to three.
 const THREE_UP_TO: usize = 3;
 
 impl Controller {
@@ -36,20 +39,22 @@ impl Controller {
         };
         self.with_log(now, out, |log, meta| {
             if !log.is_persisting() {
-                // Refused while another change is under way; the next look tries again.
+                // This fails while another membership change is in progress, and is retried at the
+                // next check.
                 let _refused = log.propose_members(&changes, meta).is_err();
             }
         });
     }
 
-    /// The nodes that are meant to vote: the leader's first, then in their order.
+    /// Returns the nodes eligible to vote: the leader first, then the others in map order.
     fn candidates<'a>(&'a self, now: Instant, log: &MetaLog) -> Vec<Candidate<'a>> {
         let Some(leading) = &self.leading else { return Vec::new() };
         let candidate = |(node, record): (NodeId, &'a NodeRecord)| {
             let member = record.member(node);
             let heard_at = leading.lead.heard_at(member);
             let is_mine = Some(member) == self.me;
-            // Silence before the election is none: nobody told this leader anything then.
+            // Time before the election does not count, since no heartbeats were sent to this leader
+            // then.
             let silent_since = heard_at.unwrap_or_else(|| leading.lead.elected_at());
             let id = RaftId(record.announced.raft_id);
             let is_refused = leading.lead.is_refused(member);
@@ -86,8 +91,8 @@ impl Controller {
         let mine = RaftId(self.identity.announced.raft_id);
         let mut changes = changes(log.membership(), &candidates, self.map.settings.voters);
         if !candidates.iter().any(|candidate| candidate.id == mine) {
-            // This leader's node leaves, and no leader removes itself: another voter is to lead, and to do the rest. If there
-            // is none, one is made.
+            // This node is leaving, and a leader cannot remove itself. Another voter must take over
+            // the leadership and finish the change. If there is no such voter, add one.
             let is_heir = |it: &Candidate<'_>| {
                 it.presence == Presence::Heard && log.membership().voters.contains(&it.id)
             };
@@ -101,32 +106,34 @@ impl Controller {
     }
 }
 
-/// A node that is meant to vote, as the leader sees it.
+/// The leader's view of a node that is eligible to vote.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Candidate<'a> {
     pub(super) id: RaftId,
-    /// Empty: it shares its fate with nobody, as far as is known.
+    /// Empty if the node has no known failure domain.
     pub(super) zone: &'a str,
     pub(super) presence: Presence,
     pub(super) is_caught_up: bool,
 }
 
-/// What a leader knows of a node's being there.
+/// A node's liveness, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Presence {
-    /// Declared dead, its process ended, or silent for [`SILENT`] under this leader.
+    /// Declared dead, refusing connections, or unresponsive to this leader for [`SILENT`].
     Gone,
-    /// Not heard just now, which says nothing yet: it may stay what it is.
+    /// Unresponsive, but not for long enough to lose its current role.
     Silent,
-    /// Heard just now: it may become a voter.
+    /// Responsive, and therefore eligible to become a voter.
     Heard,
 }
 
-/// What brings the voters nearer to what they should be; `set`: the number that the cluster was told, 0 none.
+/// Returns the next changes toward the desired voter set. `set` is the configured number of voters,
+/// or 0 for automatic.
 ///
-/// A voter that is gone keeps its place until another one has caught up: it may be back, and a leader that hears few others
-/// must not make itself the only one. Only nodes that leave on purpose, and are no candidates, make voters fewer
-/// (docs/design/replication.md, section 14).
+/// A lost voter stays until a replacement has caught up. It may return, and a leader that can reach
+/// only a few nodes must not make itself the only voter. Only nodes that leave deliberately, and
+/// are therefore not candidates, reduce the number of voters (docs/design/replication.md, section
+/// 14).
 pub(super) fn changes(
     membership: &Membership,
     candidates: &[Candidate<'_>],
@@ -160,13 +167,13 @@ pub(super) fn changes(
     if ready.len() == missing {
         return ready.iter().map(add).chain(gone.iter().chain(&surplus).map(remove)).collect();
     }
-    // As many leave as come.
+    // Remove exactly as many voters as are added.
     let swapped = ready.len().min(gone.len());
     if swapped > 0 {
         let newcomers = ready[..swapped].iter().map(add);
         return newcomers.chain(gone[..swapped].iter().map(remove)).collect();
     }
-    // One after another: each learns from a snapshot.
+    // Add learners one at a time, because each needs a snapshot.
     let is_spare =
         |it: &&Candidate<'_>| it.presence == Presence::Heard && !membership.contains(it.id);
     let chosen = [&kept[..], &membership.learners].concat();
@@ -176,14 +183,14 @@ pub(super) fn changes(
     spare.filter(|_| !is_learning).map(|it| Change::AddLearner { id: it.id }).into_iter().collect()
 }
 
-/// How many others of `ids` are in the zone of `candidate`.
+/// Returns how many other nodes in `ids` share the zone of `candidate`.
 fn neighbours(candidate: &Candidate<'_>, ids: &[RaftId], candidates: &[Candidate<'_>]) -> usize {
     let others = candidates.iter().filter(|it| it.id != candidate.id && ids.contains(&it.id));
     others.filter(|it| !it.zone.is_empty() && it.zone == candidate.zone).count()
 }
 
-/// A voter in whose place another node would have fewer voters beside it in its zone. The last of such, so never the leader; none while
-/// a voter is not heard.
+/// Returns a voter whose replacement would improve the spread across zones. Picks the last such
+/// voter, so never the leader. Returns `None` while any voter is unresponsive.
 fn crowded(voters: &[RaftId], candidates: &[Candidate<'_>]) -> Option<RaftId> {
     let heard = candidates.iter().filter(|it| it.presence == Presence::Heard);
     let voting: Vec<_> = heard.clone().filter(|it| voters.contains(&it.id)).collect();
@@ -193,9 +200,11 @@ fn crowded(voters: &[RaftId], candidates: &[Candidate<'_>]) -> Option<RaftId> {
     voting.into_iter().max_by_key(beside).filter(|it| beside(it) > fewest).map(|it| it.id)
 }
 
-/// How many are to vote where `voters` do now; `set`: what the cluster was told, 0 nothing.
+/// Returns the desired number of voters, given that there are `voters` now. `set` is the configured
+/// number, or 0 for automatic.
 ///
-/// Five become of nodes that are there: names of nodes that died and were replaced are candidates too, and would soon be a majority.
+/// Only responsive nodes count toward growing to five. The names of dead and replaced nodes are
+/// candidates too, and would soon be the majority.
 fn wanted_count(set: u8, voters: usize, candidates: &[Candidate<'_>]) -> usize {
     let count = |is: fn(Presence) -> bool| candidates.iter().filter(|it| is(it.presence)).count();
     let heard = count(|presence| presence == Presence::Heard);
@@ -210,8 +219,11 @@ fn wanted_count(set: u8, voters: usize, candidates: &[Candidate<'_>]) -> usize {
     }
 }
 
-/// Who has acknowledged nothing has nothing on its disk: its next process would be another voter, and the vote lost. A young log
-/// is shorter than what a learner may lack, so that is no sign.
+/// Returns whether a learner is close enough to the end of the log to be promoted.
+///
+/// The learner must have acknowledged at least one entry. Otherwise its disk is empty, so after a
+/// restart it would have a new Raft id and its vote would be lost. The lag check alone misses this
+/// while the log is shorter than the allowed lag.
 fn is_caught_up(log: &MetaLog, id: RaftId) -> bool {
     let matched = log.matched(id).filter(|&matched| matched > 0);
     matched.is_some_and(|matched| matched + BEHIND_MAX >= log.last_idx())

@@ -1,4 +1,4 @@
-//! Facts about the proof of a cluster's secret.
+//! Tests of the peer handshake.
 
 use super::*;
 
@@ -16,7 +16,7 @@ fn hmac_is_that_of_rfc_4231() {
     );
 }
 
-/// What each side comes to, with the bytes that travel cut into pieces of `len`.
+/// Runs a handshake, delivering the bytes in chunks of `len`, and returns the result on each side.
 fn meet(listens: &Secret, dialled: &Secret, len: usize) -> [Result<(), Unproven>; 2] {
     let (one, greeting) = Handshake::listens(listens.clone(), [1; 32]);
     let two = Handshake::dialled(dialled.clone(), [2; 32]);

@@ -1,9 +1,9 @@
-//! The cores of a few nodes in virtual time. One of them falls sick, and then dies: by that no slot may lose its last copy, and
-//! each is served again soon.
+//! Simulates the controllers of a few nodes in virtual time. One node fails partially and then
+//! dies. No slot may lose its last replica, and every slot must soon be served again.
 //!
-//! A sick node hears some of the others no longer, or they do not hear it, or both; or its process stands still. What was said
-//! meanwhile arrives if it gets well before its death, as over connections that outlast a fault. Copies are made by a word here:
-//! there is no data.
+//! A partial failure cuts some of a node's links in one or both directions, or pauses its process.
+//! If the fault heals before the node dies, the delayed messages are delivered, as on connections
+//! that survive a fault. There is no data, so replicas are simply declared synced.
 
 mod shards;
 
@@ -33,11 +33,11 @@ struct Host {
     is_alive: bool,
 }
 
-/// What happens to a host.
+/// An event delivered to a host.
 enum Event {
     Tick,
     Input(Input),
-    /// It comes from this host, and waits while the link is cut.
+    /// A message from the host with this index. It is delayed while the link is cut.
     Control(usize, Sender, Control),
 }
 
@@ -47,24 +47,24 @@ struct World {
     events: BTreeMap<(Instant, u64), (usize, Event)>,
     prng: Prng,
     hosts: Vec<Host>,
-    /// From whom to whom nothing gets through.
+    /// Cut links, as (sender, receiver) pairs.
     cut: BTreeSet<(usize, usize)>,
-    /// Whose process stands still.
+    /// The host whose process is paused.
     stopped: Option<usize>,
-    /// What waits for that to end.
+    /// Events delayed by a cut link or a pause.
     waiting: Vec<(usize, Event)>,
-    /// A copy is ready at one tick in so many.
+    /// A sync completes on average once in this many ticks.
     copied_in: u64,
-    /// Processes that were declared dead and heard of it.
+    /// Number of processes that learned that they were declared dead.
     superseded: usize,
-    /// Views and wishes for the shards of each host, where [`shards`] has any.
+    /// Views and migration orders for each host's shards. `None` unless [`shards`] simulates them.
     for_shards: Option<Vec<(usize, Output)>>,
-    /// Connections keep their order.
+    /// Latest delivery time on each link, used to keep messages in order.
     arrives: BTreeMap<(usize, usize), Instant>,
 }
 
 impl World {
-    /// A cluster of so many nodes, in which every slot has its two copies.
+    /// Creates a cluster of `nodes` nodes and runs it until every slot has two replicas.
     fn new(seed: u64, nodes: usize) -> Self {
         let mut world = Self::start(seed, nodes, None);
         for _ in 0..200 {
@@ -76,7 +76,7 @@ impl World {
         panic!("the cluster never becomes whole: {:?}", world.map());
     }
 
-    /// The same nodes, which have just started.
+    /// Creates `nodes` nodes that have just started.
     fn start(seed: u64, nodes: usize, for_shards: Option<Vec<(usize, Output)>>) -> Self {
         let mut world = Self {
             for_shards,
@@ -112,7 +112,7 @@ impl World {
         world
     }
 
-    /// The newest map that a living node has.
+    /// Returns the newest map on any live node.
     fn map(&self) -> &Map {
         let alive = self.hosts.iter().filter(|host| host.is_alive);
         alive.map(|host| &**host.core.map()).max_by_key(|map| map.idx).expect("somebody lives")
@@ -185,7 +185,8 @@ impl World {
         is_up && !is_cut((one, other)) && !is_cut((other, one))
     }
 
-    /// A primary has its slots copied to whom the map says, which takes a while.
+    /// Simulates replica sync: after a random delay, a primary proposes adding its reachable
+    /// transfer targets.
     fn make_copies(&mut self, host: usize) {
         let view = self.hosts[host].core.view();
         let mut proposals = Proposals::new();
@@ -228,7 +229,7 @@ impl World {
                 self.after(MS, host, Event::Input(Input::Propose { proposals, as_of }));
             }
             Output::Dial { member } => {
-                // Another process may be there by now.
+                // Look the host up by name, since a new process may have replaced the member.
                 let record = self.map().node(member.node).expect("it is a node");
                 let is_there = |host: &usize| record.name == name(&format!("n{host}"));
                 let dialled = (0..self.hosts.len()).find(is_there).expect("each has one");
@@ -242,7 +243,7 @@ impl World {
                 self.after(takes, host, Event::Input(Input::Dialled { member, outcome }));
             }
             Output::Call { .. } => {}
-            // What a stranger was answered comes too late when it is a member.
+            // A reply sent to a joining process can arrive after it has become a member.
             Output::Misbehaved { from: Sender::Stranger(_) } => {}
             Output::Superseded => {
                 self.hosts[host].is_alive = false;
@@ -276,7 +277,7 @@ impl World {
         self.after(takes, to, Event::Control(host, from, control));
     }
 
-    /// Everything gets through again, what waited first.
+    /// Heals all faults and delivers the delayed events first.
     fn mend(&mut self) {
         self.cut.clear();
         self.stopped = None;
@@ -285,7 +286,7 @@ impl World {
         }
     }
 
-    /// Ends a host. If only its process ended, others are told by their connections.
+    /// Kills a host. If `is_seen`, only its process ends, so peers see their connections refused.
     fn kill(&mut self, victim: usize, is_seen: bool) {
         self.hosts[victim].is_alive = false;
         self.waiting.clear();
@@ -299,7 +300,7 @@ impl World {
         }
     }
 
-    /// Starts the process of a host anew. What the one before had said may arrive still.
+    /// Restarts a host's process. The `late` messages of its predecessor are still delivered.
     fn revive(&mut self, host: usize, late: Vec<(usize, Event)>) {
         let raft_id = 100 + host as u64;
         let (now, nonce, nonce_seed) = (self.now, u128::from(raft_id), self.prng.next_u64());
@@ -312,7 +313,7 @@ impl World {
         }
     }
 
-    /// Ends a host or its process, and sees that the others go on.
+    /// Kills a host or just its process, and asserts that the cluster recovers.
     fn loses(&mut self, victim: usize) {
         let dead = self.hosts[victim].core.me().expect("it is a member");
         let is_seen = self.prng.chance(1, 2);
@@ -320,7 +321,7 @@ impl World {
         self.goes_on_without(dead);
     }
 
-    /// Sees that each slot has outlived a member, and is served by another.
+    /// Asserts that every slot survives the death of `dead` and fails over to another member.
     fn goes_on_without(&mut self, dead: Member) {
         self.run(5000);
         for slot in self.map().slots() {
@@ -332,7 +333,7 @@ impl World {
         assert_eq!(self.superseded, 0, "nobody was silent for long");
     }
 
-    /// Cuts a host off from all but these, in both directions.
+    /// Partitions `host`, in both directions, from all hosts except those in `company`.
     fn keep_with(&mut self, host: usize, company: &[usize]) {
         self.cut.retain(|&(one, other)| one != host && other != host);
         for other in (0..self.hosts.len()).filter(|other| !company.contains(other)) {
@@ -351,7 +352,8 @@ impl World {
         usize::try_from(self.prng.below(bound as u64)).expect("it is less")
     }
 
-    /// Stops a node, or cuts it off, in one direction or both, from two or more of those that it exchanges heartbeats with.
+    /// Pauses a node, or cuts its links to two or more of its heartbeat peers in one or both
+    /// directions.
     fn sicken(&mut self, sick: usize) {
         let kind = self.prng.below(4);
         if kind == 3 {
@@ -387,8 +389,8 @@ fn identity(host: usize, (nonce, raft_id): (u128, u64), seed: u64) -> Identity {
     }
 }
 
-/// One seed in which copies take longer, a node falls sick more than once, for as long as others need to notice, and its
-/// process may come back at once.
+/// Scenario: a node fails partially several times, each about as long as detection takes, and then
+/// dies. Syncs may be slow, and the process may restart immediately.
 fn falls_sick_again_and_dies(seed: u64) {
     let nodes = 3 + usize::try_from(seed % 3).expect("few");
     let mut world = World::new(seed, nodes);
@@ -421,11 +423,12 @@ fn falls_sick_again_and_dies(seed: u64) {
     world.goes_on_without(dead);
 }
 
-/// One seed: more fall silent together than may be declared dead without an operator, and come back one after the other.
+/// Scenario: more nodes become unresponsive at once than may be declared dead without an operator.
+/// They then return one at a time.
 fn many_are_silent_together(seed: u64) {
     let nodes = 5;
     let mut world = World::new(seed, nodes);
-    // All that do not vote, and one in half of the seeds that does.
+    // Partition all non-voters and, for half of the seeds, one voter.
     let voters = world.hosts[0].core.log().expect("it founded").membership().voters.clone();
     let votes = |host: &usize| voters.contains(&world.hosts[*host].raft_id);
     let mut silent: Vec<usize> = (0..nodes).filter(|host| !votes(host)).collect();
@@ -452,7 +455,8 @@ fn many_that_are_silent_together_are_members_still() {
     (0..30).for_each(many_are_silent_together);
 }
 
-/// One seed: of two nodes the one that decides stands still, perhaps for longer than the dead may be silent.
+/// Scenario: the leader of two nodes is paused, possibly for longer than it takes to declare a node
+/// dead.
 fn the_leader_stands_still(seed: u64) {
     let mut world = World::new(seed, 2);
     world.stopped = world.leader();
@@ -463,7 +467,8 @@ fn the_leader_stands_still(seed: u64) {
     assert_eq!(world.superseded, 0, "nobody else was silent");
 }
 
-/// One seed: a node, often the leader, is sick for good. Soon those who have a slot are in touch.
+/// Scenario: a node, usually the leader, has a permanent partial failure. Soon, all replicas of
+/// each slot must be able to reach each other.
 fn stays_sick(seed: u64) {
     let nodes = 4 + usize::try_from(seed % 3).expect("few");
     let mut world = World::new(seed, nodes);
@@ -486,7 +491,7 @@ fn stays_sick(seed: u64) {
     }
 }
 
-/// One seed: after a while somebody dies, and comes back as another.
+/// Scenario: a node dies after a while and restarts as a new incarnation.
 fn somebody_comes_back(seed: u64) {
     let nodes = 2 + usize::try_from(seed % 3).expect("few");
     let mut world = World::new(seed, nodes);
@@ -505,7 +510,7 @@ fn somebody_comes_back(seed: u64) {
     assert_eq!(world.map().members().count(), nodes);
 }
 
-/// One seed: a leader falls sick, and dies when that is noticed. Copies are long in coming.
+/// Scenario: the leader fails partially and dies just as that is detected. Syncs are slow.
 fn the_leader_dies_when_it_is_noticed(seed: u64) {
     let mut world = World::new(seed, 5);
     world.copied_in = 400;
@@ -519,7 +524,7 @@ fn the_leader_dies_when_it_is_noticed(seed: u64) {
     world.goes_on_without(dead);
 }
 
-/// One seed: of two nodes the one that does not decide hears nothing any more, and dies.
+/// Scenario: the non-voter of two nodes stops receiving messages and then dies.
 fn one_of_two_is_deaf_and_dies(seed: u64) {
     let mut world = World::new(seed, 2);
     let well_for = 500 + world.prng.below(500);
@@ -530,7 +535,8 @@ fn one_of_two_is_deaf_and_dies(seed: u64) {
     world.loses(1);
 }
 
-/// One seed: the leader ceases to hear two others, the second before it suspects the first, and dies. Copies are long in coming.
+/// Scenario: the leader stops receiving from two peers, losing the second before it suspects the
+/// first, and then dies. Syncs are slow.
 fn the_leader_falls_sick_link_by_link(seed: u64) {
     let nodes = 4 + usize::try_from(seed % 3).expect("few");
     let mut world = World::new(seed, nodes);
@@ -549,7 +555,8 @@ fn the_leader_falls_sick_link_by_link(seed: u64) {
     world.loses(leader);
 }
 
-/// One seed: who falls sick, how, for how long, and how it dies.
+/// Scenario: a node fails partially and then dies. The seed selects the node, the fault, its
+/// duration and the kind of death.
 fn falls_sick_and_dies(seed: u64) {
     let nodes = 3 + usize::try_from(seed % 3).expect("few");
     let mut world = World::new(seed, nodes);
@@ -590,7 +597,7 @@ fn nobody_is_dead_who_was_not_silent() {
     (0..30).for_each(somebody_comes_back);
 }
 
-/// Each of them is missed by one of many runs.
+/// Disabling any one of these rules must fail at least one of many seeds.
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_is_missed_when_a_node_falls_sick_and_dies() {

@@ -1,6 +1,8 @@
-//! The same cores with shards that are slow to act on a new map, each at a time of its own: no read may be stale by that.
+//! Extends the simulation with shards that each apply new maps after their own delay. The delay
+//! must never cause a stale read.
 //!
-//! Each slot is one number with the shipped replication. Whoever may write sets it to its epoch, and whoever may read must have what was acknowledged.
+//! Each slot holds one number, replicated by the production code. A replica that may write sets the
+//! number to its epoch, and a replica that may read must have the last acknowledged value.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -62,12 +64,12 @@ struct Shard {
     replicas: Replicas,
     store: Numbers,
     out: Outbox,
-    /// The views that it has not acted on yet, and when it will.
+    /// Views not yet applied, each with the time at which it will be.
     due: VecDeque<(Instant, Arc<View>)>,
 }
 
 impl Shard {
-    /// Reads and writes each slot where that is allowed.
+    /// Reads and writes every slot for which this replica is allowed to.
     fn serve(&mut self, now: Instant, acknowledged: &Numbers) {
         for slot in (0..SLOTS).filter_map(Slot::new) {
             if !self.replicas.has(slot) {
@@ -77,7 +79,7 @@ impl Shard {
             if self.replicas.may_tell(slot, now, 1) {
                 assert!(value >= acknowledged.0[slot.index()], "a read of {slot:?} is stale");
             }
-            // Only once in an epoch: a write that waits would hold the reads back.
+            // Write only once per epoch, because a pending write would block reads.
             let epoch = self.replicas.view().map.slot(slot).epoch.0;
             if value < epoch && self.replicas.may_write(slot, now).is_ok() {
                 self.store.0[slot.index()] = epoch;
@@ -99,7 +101,8 @@ struct Sharded {
     world: World,
     shards: [[Shard; SHARDS]; NODES],
     acknowledged: Numbers,
-    /// Every second shard takes up to so many ms to act on a view.
+    /// Maximum delay in milliseconds before a shard applies a view. Each shard is delayed with
+    /// probability one half.
     lag_ms: u64,
 }
 
@@ -189,7 +192,7 @@ impl Sharded {
     }
 }
 
-/// One seed: a node is cut off for about as long as others need to take its slots over, while shards are slow.
+/// Scenario: while shards are slow, a node is partitioned for about as long as failover takes.
 fn shards_lag_behind_the_map(seed: u64) {
     let mut sharded = Sharded::new(seed);
     for _ in 0..3 {
