@@ -57,7 +57,8 @@ impl fmt::Display for TooShort {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "{} bytes can be guessed: put at least {SECRET_LEN_MIN} random ones there, as `openssl rand -hex 32` makes them",
+            "the secret is too short ({} bytes): use at least {SECRET_LEN_MIN} random bytes, for \
+             example from `openssl rand -hex 32`",
             self.len
         )
     }
@@ -90,7 +91,7 @@ impl Secret {
 }
 
 fn hmac(key: &[u8], parts: &[&[u8]]) -> [u8; PROOF_LEN] {
-    assert!(key.len() <= BLOCK_LEN, "a key is a hash");
+    assert!(key.len() <= BLOCK_LEN, "the HMAC key fits into one block");
     let padded = |pad: u8| {
         let mut block = [pad; BLOCK_LEN];
         block.iter_mut().zip(key).for_each(|(byte, key)| *byte ^= key);
@@ -118,9 +119,10 @@ pub enum Unproven {
 impl fmt::Display for Unproven {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NoNode => "no node listens there for others: is this its --peer address?",
+            Self::NoNode => "the address is not a Ringhold peer port: is this the node's --peer address?",
             Self::WrongSecret => {
-                "it does not have the same secret: start all nodes of a cluster with the same --secret-file"
+                "the cluster secret does not match: start all nodes of a cluster with the same \
+                 --secret-file"
             }
         })
     }
@@ -215,4 +217,4 @@ fn is_equal(one: &[u8; PROOF_LEN], other: &[u8; PROOF_LEN]) -> bool {
     one.ct_eq(other).into()
 }
 
-const _: () = assert!(NONCE_LEN == PROOF_LEN, "`take` takes either");
+const _: () = assert!(NONCE_LEN == PROOF_LEN, "`take` is used for both nonces and proofs");

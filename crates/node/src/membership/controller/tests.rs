@@ -23,7 +23,7 @@ use super::{Controller, Dialled, Identity, Input, Output, Sender};
 use crate::membership::peers::Call;
 
 fn name(text: &str) -> NodeName {
-    NodeName::new(text).expect("a name")
+    NodeName::new(text).expect("the name is valid")
 }
 
 fn register(text: &str, after: u32, nonce: u128) -> Command {
@@ -74,7 +74,7 @@ fn a_leader_that_registers_anew_is_known_by_its_new_incarnation_in_the_same_term
     let mut core = joining(&founded());
     assert_eq!(told_leader(&mut core, 4, FOUNDER), Some(FOUNDER));
     assert_eq!(told_leader(&mut core, 4, AGAIN), Some(AGAIN));
-    assert_eq!(told_leader(&mut core, 4, FOUNDER), Some(AGAIN), "not back");
+    assert_eq!(told_leader(&mut core, 4, FOUNDER), Some(AGAIN), "the old incarnation must not replace the new one");
 }
 
 #[test]
@@ -97,8 +97,8 @@ fn members_are_told_nothing_that_they_would_not_believe() {
         let mut out = Vec::new();
         let input = Input::Received { from: Sender::Member(FOUNDER), control: question.clone() };
         core.step(Instant(1), input, &mut out);
-        assert!(out.is_empty(), "it is no member itself: {out:?}");
-        assert_eq!(tell(&mut core, question).len(), 1, "who is none either is answered");
+        assert!(out.is_empty(), "an unregistered process must not reply to members: {out:?}");
+        assert_eq!(tell(&mut core, question).len(), 1, "unregistered senders get a reply");
     }
 }
 
@@ -109,13 +109,13 @@ fn who_is_no_member_yet_passes_no_order_on() {
     let mut out = Vec::new();
     let command = Command::DeclareDead { member: FOUNDER, term: None };
     core.step(Instant(1), Input::Operate { command }, &mut out);
-    assert!(out.is_empty(), "the leader would take it for a breach: {out:?}");
+    assert!(out.is_empty(), "the leader would treat this as a protocol violation: {out:?}");
 }
 
 #[test]
 fn a_voter_that_is_no_longer_one_is_not_heard_and_breaks_no_rule() {
     let mut core = leading();
-    let me = core.log().map(MetaLog::raft_id).expect("it leads");
+    let me = core.log().map(MetaLog::raft_id).expect("the leader has a log");
     let mut say = |from: RaftId, to: RaftId| {
         let body = Body::HeartbeatAnswer { commit: 0, read: None };
         let message = Box::new(MetaMessage { to, from, term: 1, body });
@@ -126,7 +126,7 @@ fn a_voter_that_is_no_longer_one_is_not_heard_and_breaks_no_rule() {
         out.iter().any(|output| matches!(output, Output::Misbehaved { .. }))
     };
     assert!(!say(RaftId(77), me));
-    assert!(say(RaftId(77), RaftId(78)), "this is for somebody else");
+    assert!(say(RaftId(77), RaftId(78)), "a message for another Raft id is a violation");
 }
 
 /// Asserts the voter changes for a cluster in which each letter is a node. An uppercase letter is a
@@ -233,7 +233,7 @@ fn takes_name(raft_id: u64, outcome: Dialled) -> bool {
 #[test]
 fn who_has_the_directory_of_a_silent_member_takes_its_name_at_once() {
     assert!(takes_name(7, Dialled::Silent));
-    assert!(!takes_name(8, Dialled::Silent), "it may be cut off");
+    assert!(!takes_name(8, Dialled::Silent), "the holder may only be partitioned");
     assert!(!takes_name(7, Dialled::Answered { nonce: 2 }), "the directory was copied");
 }
 
@@ -249,7 +249,7 @@ fn a_member_says_when_it_acts_on_the_need_of_a_metadata_lease() {
         );
     }
     core.step(Instant(100_000_000), Input::Tick { is_short: false }, &mut Vec::new());
-    assert!(!core.map().is_leased(FOUNDER), "its shards do not know it yet");
+    assert!(!core.map().is_leased(FOUNDER), "the shards have not applied the setting yet");
     while core.view().map.idx < core.map().idx {
         act(&mut core);
     }
@@ -300,7 +300,7 @@ fn leading() -> Controller {
 fn nodes_that_are_gone_are_called_in_turn() {
     let mut core = leading();
     ["b", "c", "d"].into_iter().zip(2..).for_each(|(name, nonce)| admit(&mut core, name, nonce));
-    assert_eq!(called(&mut core, 10_000, 3), [], "all are there");
+    assert_eq!(called(&mut core, 10_000, 3), [], "no node is missing");
     for node in [2, 4] {
         let member = Member { node: NodeId(node), incarnation: Incarnation(1) };
         // Include the term, as the leader does in its own declarations.
@@ -320,10 +320,10 @@ fn only_who_is_alone_and_has_the_name_follows_a_call() {
         peers: vec!["b".into()],
     };
     assert!(core.may_follow(&call("a", 2)));
-    assert!(!core.may_follow(&call("b", 2)), "another name");
-    assert!(!core.may_follow(&call("a", 1)), "its own cluster");
+    assert!(!core.may_follow(&call("b", 2)), "the recall is for another name");
+    assert!(!core.may_follow(&call("a", 1)), "the recall is from the node's own cluster");
     admit(&mut core, "b", 2);
-    assert!(!core.may_follow(&call("a", 2)), "it is not alone");
+    assert!(!core.may_follow(&call("a", 2)), "the cluster has another member");
 }
 
 const B: Member = Member { node: NodeId(2), incarnation: Incarnation(1) };
@@ -341,7 +341,7 @@ fn act(core: &mut Controller) -> Vec<Output> {
 #[test]
 fn who_has_acknowledged_nothing_of_the_log_gets_no_vote() {
     let mut core = leading();
-    let mine = core.log().map(MetaLog::raft_id).expect("it leads");
+    let mine = core.log().map(MetaLog::raft_id).expect("the leader has a log");
     let announced = Box::new(Announcement::of(2, 8, "b"));
     let state = NodeState::Draining;
     let commands = [
@@ -358,7 +358,7 @@ fn who_has_acknowledged_nothing_of_the_log_gets_no_vote() {
         core.step(now, Input::Received { from: Sender::Member(B), control }, &mut Vec::new());
         core.step(now, Input::Tick { is_short: false }, &mut Vec::new());
     }
-    let membership = core.log().expect("it leads").membership();
+    let membership = core.log().expect("the leader has a log").membership();
     assert_eq!((&membership.voters, &membership.learners), (&vec![mine], &vec![RaftId(8)]));
 }
 
@@ -394,7 +394,7 @@ fn nothing_is_granted_while_shards_learn_of_a_map() {
         let answer = Beat::Answer { id: 1, idx: newest };
         matches!(output, Output::Send { control: Control::Beat { beat }, .. } if *beat == answer)
     };
-    assert!(act(&mut core).iter().any(is_answer), "it says that it knows the map");
+    assert!(act(&mut core).iter().any(is_answer), "the deferred reply carries the new map index");
     assert!(core.view().leases.granted_until(B.node) > Instant(0));
 }
 
@@ -412,7 +412,7 @@ fn a_lease_of_who_knows_a_newer_map_counts_when_the_shards_know_it() {
         };
         Some(*id)
     });
-    let (id, idx) = (asked.expect("it asks for leases"), core.view().map.idx);
+    let (id, idx) = (asked.expect("a tick sends lease requests"), core.view().map.idx);
     beat(&mut core, Beat::Answer { id, idx });
     assert_eq!(core.view().leases.held_until(B), Instant(0));
     act(&mut core);
@@ -435,7 +435,7 @@ fn who_cannot_trust_its_clock_earns_its_leases_anew() {
             };
             Some(*id)
         };
-        out.iter().find_map(id_of).expect("it asks for leases")
+        out.iter().find_map(id_of).expect("a tick sends lease requests")
     };
     let idx = core.view().map.idx;
     let id = ask(&mut core, 1);
@@ -444,7 +444,7 @@ fn who_cannot_trust_its_clock_earns_its_leases_anew() {
     core.step(Instant(2), Input::ClockJumped, &mut Vec::new());
     assert_eq!(core.view().leases.held_until(B), Instant(0));
     beat(&mut core, Beat::Answer { id, idx });
-    assert_eq!(core.view().leases.held_until(B), Instant(0), "it answers what was asked before");
+    assert_eq!(core.view().leases.held_until(B), Instant(0), "replies to earlier requests are ignored");
     let id = ask(&mut core, 3);
     beat(&mut core, Beat::Answer { id, idx });
     assert!(core.view().leases.held_until(B) > Instant(0));

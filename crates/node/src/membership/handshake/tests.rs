@@ -39,12 +39,12 @@ fn meet(listens: &Secret, dialled: &Secret, len: usize) -> [Result<(), Unproven>
             on_way.push((1 - to, answer));
         }
     }
-    outcomes.map(|outcome| outcome.expect("both sides come to an end"))
+    outcomes.map(|outcome| outcome.expect("both sides finish the handshake"))
 }
 
 #[test]
 fn two_nodes_meet_if_they_have_the_same_secret() {
-    let secret = |text| Secret::parse(text).expect("it is long enough");
+    let secret = |text| Secret::parse(text).expect("the secret is long enough");
     let (one, other) = (secret("0123456789abcdef\n"), secret("0123456789abcdeg"));
     for len in [1, 7, 100] {
         assert_eq!(meet(&one, &secret("  0123456789abcdef"), len), [Ok(()), Ok(())]);
@@ -62,5 +62,5 @@ fn who_is_no_node_is_told_from_who_has_another_secret() {
     let mut side = Handshake::dialled(Secret::default(), [0; 32]);
     let refused = side.step(&mut b"HTTP/1.1 400".to_vec());
     assert_eq!(refused, Err((Unproven::NoNode, Vec::new())));
-    assert_eq!(Secret::parse(" short ").expect_err("it is").len, 5);
+    assert_eq!(Secret::parse(" short ").expect_err("the secret is too short").len, 5);
 }

@@ -73,7 +73,7 @@ impl World {
                 return world;
             }
         }
-        panic!("the cluster never becomes whole: {:?}", world.map());
+        panic!("the cluster did not become fully replicated: {:?}", world.map());
     }
 
     /// Creates `nodes` nodes that have just started.
@@ -115,7 +115,7 @@ impl World {
     /// Returns the newest map on any live node.
     fn map(&self) -> &Map {
         let alive = self.hosts.iter().filter(|host| host.is_alive);
-        alive.map(|host| &**host.core.map()).max_by_key(|map| map.idx).expect("somebody lives")
+        alive.map(|host| &**host.core.map()).max_by_key(|map| map.idx).expect("at least one host is alive")
     }
 
     fn is_whole(&self) -> bool {
@@ -230,9 +230,9 @@ impl World {
             }
             Output::Dial { member } => {
                 // Look the host up by name, since a new process may have replaced the member.
-                let record = self.map().node(member.node).expect("it is a node");
+                let record = self.map().node(member.node).expect("the node is in the map");
                 let is_there = |host: &usize| record.name == name(&format!("n{host}"));
-                let dialled = (0..self.hosts.len()).find(is_there).expect("each has one");
+                let dialled = (0..self.hosts.len()).find(is_there).expect("every node has a host");
                 let (takes, outcome) = if self.are_in_touch(host, dialled) {
                     (MS, Dialled::Answered { nonce: self.hosts[dialled].nonce })
                 } else if self.hosts[dialled].is_alive {
@@ -273,7 +273,7 @@ impl World {
         let soonest = self.now.after(Duration::from_nanos(MS / 10 + self.prng.below(MS)));
         let at = self.arrives.entry((host, to)).or_default();
         *at = soonest.max(*at);
-        let takes = u64::try_from(at.since(self.now).as_nanos()).expect("a short time");
+        let takes = u64::try_from(at.since(self.now).as_nanos()).expect("the delay fits in a u64");
         self.after(takes, to, Event::Control(host, from, control));
     }
 
@@ -292,7 +292,7 @@ impl World {
         self.waiting.clear();
         self.events
             .retain(|_, (host, event)| *host != victim || matches!(event, Event::Control(..)));
-        let member = self.hosts[victim].core.me().expect("it is a member");
+        let member = self.hosts[victim].core.me().expect("the host is registered");
         for host in (0..self.hosts.len()).filter(|_| is_seen) {
             if !self.cut.contains(&(victim, host)) {
                 self.after(MS, host, Event::Input(Input::Refused { member }));
@@ -315,7 +315,7 @@ impl World {
 
     /// Kills a host or just its process, and asserts that the cluster recovers.
     fn loses(&mut self, victim: usize) {
-        let dead = self.hosts[victim].core.me().expect("it is a member");
+        let dead = self.hosts[victim].core.me().expect("the host is registered");
         let is_seen = self.prng.chance(1, 2);
         self.kill(victim, is_seen);
         self.goes_on_without(dead);
@@ -330,7 +330,7 @@ impl World {
             assert!(!is_lost && config.generation == Generation(1), "{slot:?} is lost");
             assert_ne!(config.primary, Some(dead), "{slot:?} is not served");
         }
-        assert_eq!(self.superseded, 0, "nobody was silent for long");
+        assert_eq!(self.superseded, 0, "no live node may be declared dead");
     }
 
     /// Partitions `host`, in both directions, from all hosts except those in `company`.
@@ -349,7 +349,7 @@ impl World {
     }
 
     fn below(&mut self, bound: usize) -> usize {
-        usize::try_from(self.prng.below(bound as u64)).expect("it is less")
+        usize::try_from(self.prng.below(bound as u64)).expect("the value is below a usize bound")
     }
 
     /// Pauses a node, or cuts its links to two or more of its heartbeat peers in one or both
@@ -360,7 +360,7 @@ impl World {
             self.stopped = Some(sick);
             return;
         }
-        let me = self.hosts[sick].core.me().expect("it is a member");
+        let me = self.hosts[sick].core.me().expect("the host is registered");
         let peers = neighbors::peers(self.map(), me);
         let mut others: Vec<usize> =
             peers.into_iter().filter_map(|member| self.host_of(member)).collect();
@@ -411,7 +411,7 @@ fn falls_sick_again_and_dies(seed: u64) {
         let well_for = world.prng.below(400);
         world.run(well_for);
     }
-    let dead = world.hosts[sick].core.me().expect("it is a member");
+    let dead = world.hosts[sick].core.me().expect("the host is registered");
     let late = std::mem::take(&mut world.waiting);
     let is_seen = world.prng.chance(1, 2);
     world.kill(sick, is_seen);
@@ -429,12 +429,12 @@ fn many_are_silent_together(seed: u64) {
     let nodes = 5;
     let mut world = World::new(seed, nodes);
     // Partition all non-voters and, for half of the seeds, one voter.
-    let voters = world.hosts[0].core.log().expect("it founded").membership().voters.clone();
+    let voters = world.hosts[0].core.log().expect("the first node has a log").membership().voters.clone();
     let votes = |host: &usize| voters.contains(&world.hosts[*host].raft_id);
     let mut silent: Vec<usize> = (0..nodes).filter(|host| !votes(host)).collect();
     silent.extend((0..nodes).find(votes).filter(|_| seed.is_multiple_of(2)));
     let mut rest: Vec<usize> = (0..nodes).filter(|host| !silent.contains(host)).collect();
-    assert!(silent.len() > (nodes / 3).max(1), "they are many");
+    assert!(silent.len() > (nodes / 3).max(1), "the partition exceeds the limit for automatic removal");
     for &host in &silent {
         world.keep_with(host, &silent);
     }
@@ -447,7 +447,7 @@ fn many_are_silent_together(seed: u64) {
         world.run(pause);
     }
     world.run(5000);
-    assert_eq!(world.superseded, 0, "an operator decides when many are silent");
+    assert_eq!(world.superseded, 0, "only an operator may declare many nodes dead at once");
 }
 
 #[test]
@@ -464,7 +464,7 @@ fn the_leader_stands_still(seed: u64) {
     world.run(still_for);
     world.mend();
     world.run(5000);
-    assert_eq!(world.superseded, 0, "nobody else was silent");
+    assert_eq!(world.superseded, 0, "the follower must not be declared dead");
 }
 
 /// Scenario: a node, usually the leader, has a permanent partial failure. Soon, all replicas of
@@ -497,7 +497,7 @@ fn somebody_comes_back(seed: u64) {
     let mut world = World::new(seed, nodes);
     let pause = world.prng.below(20_000);
     world.run(pause);
-    let leader = world.leader().expect("it is whole");
+    let leader = world.leader().expect("a healthy cluster has a leader");
     let others: Vec<usize> = (0..nodes).filter(|&host| host != leader).collect();
     let who = others[world.below(others.len())];
     let is_seen = world.prng.chance(1, 2);
@@ -506,7 +506,7 @@ fn somebody_comes_back(seed: u64) {
     world.run(gone_for);
     world.revive(who, Vec::new());
     world.run(5000);
-    assert_eq!(world.superseded, 0, "who has just come was not silent");
+    assert_eq!(world.superseded, 0, "a newly registered node must not be declared dead");
     assert_eq!(world.map().members().count(), nodes);
 }
 
@@ -514,11 +514,11 @@ fn somebody_comes_back(seed: u64) {
 fn the_leader_dies_when_it_is_noticed(seed: u64) {
     let mut world = World::new(seed, 5);
     world.copied_in = 400;
-    let leader = world.leader().expect("it is whole");
+    let leader = world.leader().expect("a healthy cluster has a leader");
     world.sicken(leader);
     let noticed = 450 + world.prng.below(250);
     world.run(noticed);
-    let dead = world.hosts[leader].core.me().expect("it is a member");
+    let dead = world.hosts[leader].core.me().expect("the host is registered");
     let is_seen = world.prng.chance(1, 2);
     world.kill(leader, is_seen);
     world.goes_on_without(dead);
@@ -542,8 +542,8 @@ fn the_leader_falls_sick_link_by_link(seed: u64) {
     let mut world = World::new(seed, nodes);
     world.run(1000);
     world.copied_in = 400;
-    let leader = world.leader().expect("it is whole");
-    let me = world.hosts[leader].core.me().expect("it is a member");
+    let leader = world.leader().expect("a healthy cluster has a leader");
+    let me = world.hosts[leader].core.me().expect("the host is registered");
     let mut peers: Vec<usize> =
         neighbors::peers(world.map(), me).into_iter().filter_map(|it| world.host_of(it)).collect();
     for ms_max in [400, 1500] {
@@ -572,7 +572,7 @@ fn falls_sick_and_dies(seed: u64) {
         world.run(well_for);
     }
     let is_seen = world.prng.chance(1, 2);
-    let dead = world.hosts[sick].core.me().expect("it is a member");
+    let dead = world.hosts[sick].core.me().expect("the host is registered");
     world.kill(sick, is_seen);
     world.goes_on_without(dead);
 }

@@ -168,7 +168,7 @@ impl Sharded {
         shard.serve(now, &self.acknowledged);
         self.world.step(host, Input::Propose { proposals, as_of });
         let applied = self.shards[host].iter().map(|shard| shard.replicas.view().map.idx).min();
-        self.world.step(host, Input::Applied { idx: applied.expect("there are shards") });
+        self.world.step(host, Input::Applied { idx: applied.expect("the node has shards") });
     }
 
     fn carry_out(&mut self, host: usize, idx: usize) {
