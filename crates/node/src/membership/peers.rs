@@ -1,14 +1,15 @@
-//! The connections to other nodes: dialled when there is something to say, dialled again when they break, and bound to
-//! the two members that they are between.
+//! Connections to other nodes, opened on demand and reopened when they break.
 //!
-//! A node says things on the connections that it dialled and hears things on those it accepted; only strangers (a process
-//! that is no member yet) are answered on the connection on which they asked. Each member has a connection for each
-//! [`Lane`] in use, so that a large value delays no heartbeat, and the data of a slot no write. The first frame says who
-//! dials whom; a process that is somebody else closes the connection, so nothing is delivered to another incarnation.
+//! A node sends on outbound connections and receives on inbound ones. Only unregistered processes
+//! get replies on the connection that carried their request. There is one connection per member and
+//! [`Lane`], so large values do not delay heartbeats and slot transfers do not delay writes. The
+//! first frame names both members. A process that is not the named member closes the connection, so
+//! nothing is delivered to the wrong incarnation.
 //!
-//! Bounds: a connection that is not open keeps [`QUEUE_LEN_MAX`] bytes, and [`QUEUE_MAX`] frames unless they are requests
-//! or answers; more are dropped, as a network would. What is said between nodes is said again while it matters; requests
-//! of clients are not, so of those it is told which were not sent ([`PeerOut::Unsent`]) and when some may be lost
+//! Until a connection opens, it queues up to [`QUEUE_LEN_MAX`] bytes and, except on the request
+//! lane, up to [`QUEUE_MAX`] frames. Further frames are dropped, like lost packets. Protocol
+//! messages are retransmitted as long as they matter. Client requests are not, so the caller is
+//! notified when they were not sent ([`PeerOut::Unsent`]) or may have been lost
 //! ([`PeerOut::Lost`]).
 
 mod frames;
@@ -39,27 +40,29 @@ pub use hello::{Lane, PEER_VERSION, map_question, refusal, refused_by};
 pub use recall::{Call, Dialler, FOLLOWS};
 use relay::Contacts;
 
-/// The most frames that wait for a connection to open, if they are said again while they matter.
+/// Maximum number of frames queued while a connection opens. Does not apply to forwarded requests
+/// and replies.
 pub const QUEUE_MAX: usize = 1024;
-/// The most bytes of any that wait; a single longer one waits alone.
+/// Maximum number of bytes queued for a connection. A larger frame is accepted if the queue is
+/// empty.
 pub const QUEUE_LEN_MAX: usize = 64 << 20;
-/// What a frame that waits takes beside its bytes, about.
+/// Approximate memory overhead of a queued frame, in bytes.
 const FRAME_CHARGE: usize = 64;
-/// After a dial that failed the next one waits so long.
+/// Delay before reconnecting after a failed attempt.
 const RETRY: Duration = Duration::from_millis(50);
-/// An address that is a name is asked for when a node is called back at most so often.
+/// Minimum interval between recalls to a host name, each of which requires a name lookup.
 const CALL_BY_NAME: Duration = Duration::from_millis(250);
-/// A process that was dialled to see who it is has so long to answer.
+/// Time that a probed process has to reply.
 const PROBE: Duration = Duration::from_secs(1);
 
-/// What a connection is to whom.
+/// The destination and purpose of an outbound connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Target {
     Member(Member, Lane),
     Voter(RaftId),
     Seed(usize),
     Probe(Member),
-    /// Whoever is at the address of a node that is gone.
+    /// A recall to the address of a missing node.
     Call(NodeId),
 }
 
@@ -68,12 +71,12 @@ struct Link {
     address: Arc<str>,
     connection: Option<u64>,
     is_open: bool,
-    /// It was open and broke: what was on its way is lost.
+    /// Whether an open connection broke, so that frames in flight may have been lost.
     was_lost: bool,
     opened_at: Instant,
     retry_at: Instant,
     queue: VecDeque<Vec<u8>>,
-    /// What it takes, in bytes.
+    /// Memory used by `queue`, in bytes.
     queue_len: usize,
 }
 
@@ -91,23 +94,24 @@ impl Link {
         }
     }
 
-    /// Keeps a frame until the connection is open; it comes back when there is no room for it.
+    /// Queues a frame until the connection opens. Returns the frame if the queue is full.
     fn keep(&mut self, mut frame: Vec<u8>, target: Target) -> Result<(), Vec<u8>> {
         let len = self.queue_len.saturating_add(frame.len() + FRAME_CHARGE);
-        // The first requests of many clients come before there is a connection, and so do the answers.
+        // Many clients may send requests, or be owed replies, before the connection is open.
         let count_max =
             if let Target::Member(_, Lane::Requests) = target { usize::MAX } else { QUEUE_MAX };
         if self.queue.len() >= count_max || len > QUEUE_LEN_MAX && !self.queue.is_empty() {
             return Err(frame);
         }
         self.queue_len = len;
-        // It was written to a buffer with room for more.
+        // The frame was encoded into an oversized buffer.
         frame.shrink_to_fit();
         self.queue.push_back(frame);
         Ok(())
     }
 
-    /// The requests that wait, which it keeps no longer; answers, which nobody would send again, stay.
+    /// Removes and returns the queued requests. Replies stay queued, because nothing would resend
+    /// them.
     fn take_requests(&mut self) -> Vec<Vec<u8>> {
         let mut requests = self.take_queue();
         let is_answer = |frame: &mut Vec<u8>| ticket_of(frame).is_none();
@@ -116,143 +120,118 @@ impl Link {
         requests
     }
 
-    /// The frames that wait, which it keeps no longer.
+    /// Removes and returns all queued frames.
     fn take_queue(&mut self) -> Vec<Vec<u8>> {
         self.queue_len = 0;
         std::mem::take(&mut self.queue).into()
     }
 }
 
-/// What the connections want done, and what came over them.
+/// An action requested by [`Peers`], or an event on one of its connections.
 #[derive(Debug)]
 pub enum PeerOut {
-    /// To be dialled.
+    /// Open a connection.
     Connect {
-        /// The connection's number from now on.
+        /// Id of the new connection.
         connection: u64,
-        /// Where.
         address: Arc<str>,
     },
-    /// To be sent.
+    /// Send a frame on a connection.
     Send {
-        /// On which connection.
         connection: u64,
-        /// One frame.
         frame: Vec<u8>,
     },
-    /// To be closed.
+    /// Close a connection.
     Close {
-        /// Which connection.
         connection: u64,
     },
-    /// Somebody said something that concerns the nodes.
+    /// A control message was received.
     Control {
-        /// Who.
         from: Sender,
-        /// What.
         control: Control,
     },
-    /// A member said something about slots.
+    /// Replication messages were received from a member.
     Data {
-        /// Who.
         from: Member,
-        /// What, in its order.
+        /// The messages, in the order sent.
         messages: Vec<Message>,
     },
-    /// A member sent this for another one, which may not hear it: to be given to [`Peers::pass_on`].
+    /// A member sent a frame to be relayed to another member. Pass it to [`Peers::pass_on`].
     PassOn {
-        /// For whom.
         to: Member,
-        /// The frame.
         frame: Vec<u8>,
     },
-    /// A member sent a frame of [`crate::forward_frame`].
+    /// A member sent a [`crate::forward_frame`] frame.
     Request {
-        /// Who.
         from: Member,
-        /// The frame.
         frame: Vec<u8>,
     },
-    /// These frames of [`crate::forward_frame`] were never sent, and will not be.
+    /// These [`crate::forward_frame`] frames were not sent and never will be.
     Unsent {
-        /// To whom.
         to: Member,
-        /// The frames.
         frames: Vec<Vec<u8>>,
     },
-    /// A connection for requests ended: what was sent to the member and is not answered by now may have arrived or not.
+    /// A request connection ended. All unanswered requests to this member may or may not have
+    /// arrived.
     Lost {
-        /// The member.
         to: Member,
     },
-    /// A connection to a member is open, and nothing waits for it any more.
+    /// An outbound connection to a member is open and its queue has been flushed.
     ChannelOpen {
-        /// The member.
         to: Member,
-        /// What it is for.
         lane: Lane,
-        /// Its number.
         connection: u64,
     },
-    /// All that comes on this connection, from now on, is frames of messages about slots.
+    /// From now on, this inbound connection carries only replication messages.
     SlotsOpen {
-        /// Its number.
         connection: u64,
-        /// Who is there.
         from: Member,
     },
-    /// All that comes on this connection, from now on, is frames of [`crate::forward_frame`].
+    /// From now on, this inbound connection carries only [`crate::forward_frame`] frames.
     RequestsOpen {
-        /// Its number.
         connection: u64,
-        /// Who is there.
         from: Member,
     },
-    /// The process of a member is gone.
+    /// A connection to a member was refused, so its process is gone.
     Refused {
-        /// The member.
         member: Member,
     },
-    /// Whoever is at the address of a member has sent this node away: it may be another process.
+    /// The process at a member's address closed the connection immediately, so it may be a
+    /// different process.
     SentAway {
-        /// The member.
         member: Member,
     },
-    /// A connection for slots to a member broke and is open again: what was on its way is lost.
+    /// A replication connection to a member was re-established. Messages that were in flight are
+    /// lost.
     Reopened {
-        /// The member.
         member: Member,
     },
-    /// A dial that was asked for has ended.
+    /// A probe has finished.
     Dialled {
-        /// The member whose address was dialled.
+        /// The member whose address was probed.
         member: Member,
-        /// How.
         outcome: Dialled,
     },
-    /// Whoever is there speaks another version of these frames; the connection is of no use.
+    /// The peer uses a different protocol version, so the connection is unusable.
     OtherVersion {
-        /// The connection.
         connection: u64,
-        /// The version.
+        /// The peer's version.
         version: u8,
     },
-    /// Whoever was called back follows.
+    /// A recalled process has agreed to join.
     Followed {
-        /// The node.
         node: NodeId,
     },
-    /// A cluster says that a node of it has this process's address. The call stands as long as the connection.
+    /// A cluster recalls the node at this process's address. The recall is pending until the
+    /// connection closes.
     Called {
-        /// On which connection.
         connection: u64,
-        /// The call.
         call: Call,
     },
 }
 
-/// The connections of one node. Numbers of accepted connections are the caller's, below `dialled_from`; those of dialled
-/// ones are given here, from there on.
+/// The peer connections of one node. The caller assigns ids below `dialled_from` to inbound
+/// connections, and this type assigns ids from there upward to outbound ones.
 #[derive(Debug)]
 pub struct Peers {
     me: Option<Member>,
@@ -266,11 +245,11 @@ pub struct Peers {
     probes: BTreeMap<Member, Instant>,
     contacts: Contacts,
     next: u64,
-    /// The last frame about slots.
+    /// The last replication frame, whose buffer is shared with its decoded messages.
     buffer: Arc<Vec<u8>>,
 }
 
-/// A connection that said who it is.
+/// An inbound connection that has sent its hello.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Accepted {
     from: Sender,
@@ -278,8 +257,8 @@ struct Accepted {
 }
 
 impl Peers {
-    /// Of a process that drew `nonce`, has the part `raft_id` of the metadata log or none, and was told to join at `seeds`. Connections that it dials have numbers from
-    /// `dialled_from` on.
+    /// Creates the connection state of a process with this `nonce`, `raft_id` (0 if it has none)
+    /// and `seeds`. Outbound connections get ids from `dialled_from` upward.
     #[must_use]
     pub fn new((nonce, raft_id): (u128, RaftId), seeds: Vec<Arc<str>>, dialled_from: u64) -> Self {
         Self {
@@ -298,8 +277,8 @@ impl Peers {
         }
     }
 
-    /// Says who this process is and who the others are. Connections to members that are gone are closed; so is every
-    /// one that was dialled before this process was a member.
+    /// Updates this process's member id and the cluster map. Closes the connections to dead
+    /// members, and those to members and seeds that were opened before this process registered.
     pub fn set_map(&mut self, me: Option<Member>, map: &Map, out: &mut Vec<PeerOut>) {
         let is_new = self.me != me;
         self.me = me;
@@ -321,7 +300,7 @@ impl Peers {
         }
     }
 
-    /// Sends what concerns the nodes. `map` says where members are.
+    /// Sends a control message, looking up addresses in `map`.
     pub fn send_control(
         &mut self,
         now: Instant,
@@ -345,14 +324,14 @@ impl Peers {
         }
     }
 
-    /// Sends what concerns slots.
+    /// Sends replication messages.
     pub fn send_data(&mut self, now: Instant, messages: Frames, map: &Map, out: &mut Vec<PeerOut>) {
         for ((to, lane), frame) in messages.into_frames() {
             drop(self.tell(now, (to, lane), map, frame, out));
         }
     }
 
-    /// Sends a frame of [`crate::forward_frame`]; it is told when that cannot be.
+    /// Sends a [`crate::forward_frame`] frame, or emits [`PeerOut::Unsent`] if that is impossible.
     pub fn send_request(
         &mut self,
         now: Instant,
@@ -370,14 +349,15 @@ impl Peers {
         }
     }
 
-    /// An open connection has so much to send that the caller did not take this frame for it.
+    /// Handles a frame that the caller rejected because the connection's send queue is full.
     pub fn not_taken(&self, connection: u64, frame: Vec<u8>, out: &mut Vec<PeerOut>) {
         if let Some(&Target::Member(to, Lane::Requests)) = self.dialled.get(&connection) {
             out.push(PeerOut::Unsent { to, frames: vec![frame] });
         }
     }
 
-    /// Dials the registered address of a member on a connection of its own, to see whose process is there.
+    /// Connects to a member's registered address on a separate connection, to identify the process
+    /// there.
     pub fn probe(&mut self, now: Instant, member: Member, map: &Map, out: &mut Vec<PeerOut>) {
         if self.probes.insert(member, now).is_none() {
             self.links.remove(&Target::Probe(member));
@@ -385,21 +365,21 @@ impl Peers {
         }
     }
 
-    /// Calls a node back whose process is gone, unless a call is under way: see [`Call`].
+    /// Recalls a missing node, unless a recall is already in progress. See [`Call`].
     pub fn call(&mut self, now: Instant, node: NodeId, map: &Map, out: &mut Vec<PeerOut>) {
         let target = Target::Call(node);
         let link = self.links.get(&target);
         if link.is_some_and(|link| link.connection.is_some() || now < link.retry_at) {
             return;
         }
-        // Its address may be another one by now.
+        // Drop the old link, since the node's address may have changed.
         self.links.remove(&target);
         if let Some(call) = Call::for_node(node, map) {
             self.say(now, target, map, call.to_bytes(), out);
         }
     }
 
-    /// A call was not heard, or is over.
+    /// Resets the link after a recall has failed or ended.
     fn end_call(&mut self, now: Instant, target: Target) {
         if let Some(link) = self.links.get_mut(&target) {
             let is_name = link.address.parse::<SocketAddr>().is_err();
@@ -409,7 +389,8 @@ impl Peers {
         }
     }
 
-    /// Sends a frame, or keeps it until there is a connection; it comes back when neither can be.
+    /// Sends a frame, or queues it until the connection opens. Returns the frame if neither is
+    /// possible.
     fn send(
         &mut self,
         now: Instant,
@@ -433,7 +414,8 @@ impl Peers {
         kept
     }
 
-    /// As [`Peers::send`], of what is said again while it matters.
+    /// Like [`Peers::send`], but drops the frame on failure. Used for messages that the protocol
+    /// retransmits.
     fn say(
         &mut self,
         now: Instant,
@@ -459,13 +441,14 @@ impl Peers {
         }
     }
 
-    /// Dials, unless that is under way or failed a moment ago.
+    /// Connects to `target`, unless a connection exists, is being opened, or failed too recently.
     fn dial(&mut self, now: Instant, target: Target, map: &Map, out: &mut Vec<PeerOut>) {
         let known = self.links.get(&target);
         if known.is_some_and(|link| link.connection.is_some() || now < link.retry_at) {
             return;
         }
-        // Anew each time: who spoke before the map told of its process was looked for where the one before it was.
+        // Look up the address on every attempt. If a new process sent a message before it appeared
+        // in the map, the link has its predecessor's address.
         let before = known.map(|link| Arc::clone(&link.address));
         let Some(address) = self.address_of(target, map).or(before) else { return };
         let connection = self.next;
@@ -476,7 +459,7 @@ impl Peers {
         out.push(PeerOut::Connect { connection, address });
     }
 
-    /// Does what time brings; to be called every 10 ms.
+    /// Runs the timers for relays, reconnects and probes. Call every 10 ms.
     pub fn tick(&mut self, now: Instant, map: &Map, out: &mut Vec<PeerOut>) {
         self.tick_detours(now, map, out);
         let waiting: Vec<Target> = self
@@ -507,7 +490,7 @@ impl Peers {
         }
     }
 
-    /// A connection that was dialled is open.
+    /// Handles an established outbound connection by sending the hello and the queued frames.
     pub fn opened(&mut self, now: Instant, connection: u64, out: &mut Vec<PeerOut>) {
         let Some(&target) = self.dialled.get(&connection) else {
             return out.push(PeerOut::Close { connection });
@@ -522,7 +505,7 @@ impl Peers {
         let to_voter = if let Target::Voter(id) = target { id } else { RaftId(0) };
         let hello = Hello {
             version: PEER_VERSION,
-            // Who is called may be of another one.
+            // The recalled process may belong to a different cluster.
             cluster: if lane == Lane::Call { 0 } else { self.cluster.0 },
             from: self.me,
             to,
@@ -554,7 +537,7 @@ impl Peers {
         }
     }
 
-    /// A connection that was dialled was refused: nothing listens there.
+    /// Handles a refused outbound connection.
     pub fn refused(&mut self, now: Instant, connection: u64, out: &mut Vec<PeerOut>) {
         let Some(target) = self.dialled.remove(&connection) else { return };
         match target {
@@ -571,12 +554,12 @@ impl Peers {
         }
     }
 
-    /// A connection has ended, by the other side, by a reset, or because it never opened.
+    /// Handles a connection that was closed by the peer, was reset, or failed to open.
     pub fn closed(&mut self, now: Instant, connection: u64, map: &Map, out: &mut Vec<PeerOut>) {
         if let Some(Some(Accepted { from: Sender::Member(to), lane: Lane::Requests })) =
             self.accepted.remove(&connection)
         {
-            // Answers came this way.
+            // The member's replies arrived on this connection.
             out.push(PeerOut::Lost { to });
         }
         let Some(target) = self.dialled.remove(&connection) else { return };
@@ -592,7 +575,8 @@ impl Peers {
         let was_open = std::mem::take(&mut link.is_open);
         link.was_lost |= was_open;
         if was_open && now.since(link.opened_at) >= RETRY {
-            // Once at once: whether that is refused tells a dead process from a broken connection.
+            // Reconnect immediately, once. A refusal distinguishes a dead process from a broken
+            // connection.
             self.dial(now, target, map, out);
         } else {
             link.retry_at = now.after(RETRY);
@@ -602,12 +586,12 @@ impl Peers {
         }
     }
 
-    /// Somebody dialled this node.
+    /// Registers an inbound connection.
     pub fn accepted(&mut self, connection: u64) {
         self.accepted.insert(connection, None);
     }
 
-    /// A frame came. What makes no sense ends its connection.
+    /// Handles a received frame. An invalid frame closes its connection.
     pub fn received(
         &mut self,
         now: Instant,
@@ -620,13 +604,14 @@ impl Peers {
             Some(None) => self.on_hello(connection, frame, out),
             None => match self.dialled.get(&connection) {
                 Some(&target) => self.on_answer(now, (connection, target), frame, out),
-                // It was closed from here, and this was on its way.
+                // The frame was in flight when this node closed the connection.
                 None => Ok(()),
             },
         };
         if outcome.is_err() {
             self.accepted.remove(&connection);
-            // Who closes a connection is not told of its end.
+            // Clean up now, because the caller does not report the end of a connection that this
+            // node closes.
             if let Some(target) = self.dialled.remove(&connection)
                 && let Some(link) = self.links.get_mut(&target)
             {
@@ -638,7 +623,7 @@ impl Peers {
         }
     }
 
-    /// A frame of somebody who said who it is.
+    /// Handles a frame on an inbound connection after its hello.
     fn on_accepted(
         &mut self,
         now: Instant,
@@ -655,7 +640,7 @@ impl Peers {
         on_frame(accepted, (frame, &mut self.buffer), out)
     }
 
-    /// A frame on a connection that was dialled.
+    /// Handles a frame on an outbound connection.
     fn on_answer(
         &mut self,
         now: Instant,
@@ -664,7 +649,7 @@ impl Peers {
         out: &mut Vec<PeerOut>,
     ) -> Result<(), Malformed> {
         if let Some(version) = refused_by(frame) {
-            // Who says so closes the connection.
+            // The peer closes the connection after this reply.
             out.push(PeerOut::OtherVersion { connection, version });
             return Ok(());
         }
@@ -686,7 +671,8 @@ impl Peers {
         Ok(())
     }
 
-    /// A member has dialled anew, so its connection before is over, whether this end was told or not: answers may be lost.
+    /// Closes a member's previous request connection after it has reconnected. The old connection
+    /// is dead even if this side has not noticed, and replies on it may be lost.
     fn end_older(&mut self, new: Accepted, to: Member, out: &mut Vec<PeerOut>) {
         let is_older = |_: &u64, it: &mut Option<Accepted>| *it == Some(new);
         for (connection, _) in self.accepted.extract_if(.., is_older) {
@@ -702,7 +688,7 @@ impl Peers {
         out: &mut Vec<PeerOut>,
     ) -> Result<(), Malformed> {
         if let Some(&version) = frame.first().filter(|version| **version != PEER_VERSION) {
-            // What follows it may mean something else there.
+            // Do not parse further, since the rest of the frame may have a different format.
             out.push(PeerOut::OtherVersion { connection, version });
             out.push(PeerOut::Send { connection, frame: refusal() });
             return Err(Malformed::OutOfRange { what: "version" });
@@ -747,13 +733,13 @@ impl Peers {
         Ok(())
     }
 
-    /// Something has come of a member that was not handed to [`Peers::received`].
+    /// Records traffic from a member that bypassed [`Peers::received`].
     pub fn heard(&mut self, now: Instant, member: Member) {
         self.contacts.heard(now, member);
     }
 }
 
-/// Reads a frame of this lane.
+/// Decodes a frame according to its lane.
 fn on_frame(
     Accepted { from, lane }: Accepted,
     (frame, buffer): (&[u8], &mut Arc<Vec<u8>>),
@@ -780,7 +766,8 @@ fn on_frame(
     Ok(())
 }
 
-/// Tells what becomes of clients' requests when the connection of `link` ends or cannot be made.
+/// Reports which client requests are unsent or in doubt when the connection of `link` ends or fails
+/// to open.
 fn end_requests(target: Target, link: &mut Link, out: &mut Vec<PeerOut>) {
     let Target::Member(to, Lane::Requests) = target else { return };
     let frames = link.take_requests();

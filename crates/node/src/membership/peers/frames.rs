@@ -1,4 +1,4 @@
-//! Messages about slots, as the frames in which they travel.
+//! Packs replication messages into frames and unpacks them.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -9,52 +9,55 @@ use ringhold_types::id::Member;
 
 use super::hello::Lane;
 
-/// A frame of several messages has at most so many bytes.
+/// Maximum size in bytes of a frame that holds several messages.
 const FULL_LEN: usize = 32 << 10;
-/// Room for the messages of most turns, in bytes.
+/// Initial frame capacity in bytes, enough for the messages of a typical batch.
 const USUAL_LEN: usize = 16 << 10;
-/// Most messages that do not come alone are longer, in bytes.
+/// Typical minimum size in bytes of a batched message, used to preallocate the message list.
 const MESSAGE_LEN_USUAL: usize = 64;
-/// What is in shorter frames than this shares them, in bytes.
+/// Maximum size in bytes of a frame whose decoded messages share its buffer instead of copying from
+/// it.
 const SHARED_LEN_MAX: usize = 64 << 10;
 
-/// Which member is to have something, and on which connection.
+/// A destination member and the lane to use.
 pub type Channel = (Member, Lane);
 
 fn channel_of(to: Member, message: &Message) -> Channel {
     (to, if message.body.fills() { Lane::Transfers } else { Lane::Data })
 }
 
-/// Messages to other members, in as few frames as hold them: a change of the map has thousands of slots say something at
-/// once, and so have thousands of writes.
+/// Outgoing replication messages, packed into as few frames as possible. A map change or a burst of
+/// writes produces thousands of messages at once.
 #[derive(Debug, Default)]
 pub struct Frames {
     full: Vec<(Channel, Vec<u8>)>,
-    /// The last of each channel.
+    /// The last frame of each channel, to which messages are appended.
     open: Vec<(Channel, Vec<u8>)>,
 }
 
 impl Frames {
-    /// Whether a message is to have a frame of its own ([`Frames::push_frame`]), which takes a while to write.
+    /// Returns whether a message is large enough for its own frame ([`Frames::push_frame`]), and is
+    /// therefore slow to encode.
     #[must_use]
     pub fn is_long(message: &Message) -> bool {
         message.body.effect().is_some_and(|effect| effect.len() > FULL_LEN)
     }
 
-    /// Adds the frame of a message, behind those on the same channel.
+    /// Appends the already encoded `frame` of `message` to its channel.
     pub fn push_frame(&mut self, to: Member, message: &Message, frame: Vec<u8>) {
         let to = channel_of(to, message);
         self.full.extend(self.open.extract_if(.., |(channel, _)| *channel == to));
         self.open.push((to, frame));
     }
 
-    /// Adds a message, behind those on the same channel.
+    /// Appends a message to its channel.
     pub fn push(&mut self, to: Member, message: &Message) {
         if Self::is_long(message) {
             return self.push_frame(to, message, message.to_bytes());
         }
         let to = channel_of(to, message);
-        // Transfers fill theirs, and more: growing would copy it.
+        // Transfer frames always fill up and overflow. Allocate enough to avoid a copy when they
+        // do.
         let len = if to.1 == Lane::Transfers { FULL_LEN + USUAL_LEN } else { USUAL_LEN };
         let at = self.open.iter().position(|(channel, _)| *channel == to).unwrap_or_else(|| {
             self.open.push((to, Vec::with_capacity(len)));
@@ -71,18 +74,18 @@ impl Frames {
         }
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no messages.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.open.is_empty()
     }
 
-    /// The channels that are to carry any.
+    /// Returns the channels that have frames to send.
     pub fn channels(&self) -> impl Iterator<Item = Channel> {
         self.open.iter().map(|(channel, _)| *channel)
     }
 
-    /// Takes out the frames for `channel`, in the order of their messages.
+    /// Removes and returns the frames for `channel`, in message order.
     pub fn take_for(&mut self, channel: Channel) -> Vec<Vec<u8>> {
         let Self { full, open } = self;
         let is_its = |(to, _): &mut (Channel, Vec<u8>)| *to == channel;
@@ -90,21 +93,22 @@ impl Frames {
         of_full.chain(open.extract_if(.., is_its)).map(|(_, frame)| frame).collect()
     }
 
-    /// Moves the frames for `channel` here from `other`; there are none here.
+    /// Moves the frames for `channel` from `other` to `self`, which must not have any for that
+    /// channel.
     pub fn put_back(&mut self, channel: Channel, other: &mut Self) {
         let is_its = |(to, _): &mut (Channel, Vec<u8>)| *to == channel;
         self.full.extend(other.full.extract_if(.., is_its));
         self.open.extend(other.open.extract_if(.., is_its));
     }
 
-    /// The frames, those for a channel in the order of their messages.
+    /// Returns all frames, in message order within each channel.
     pub fn into_frames(self) -> impl Iterator<Item = (Channel, Vec<u8>)> {
         self.full.into_iter().chain(self.open)
     }
 }
 
-/// The messages about slots that a frame is. What is in them shares `buffer`, which is used again for the next frame unless
-/// somebody still has it.
+/// Decodes the replication messages in `frame`. Their payloads share `buffer`, which is reused for
+/// the next frame if no message still refers to it.
 pub(super) fn messages_of(
     frame: &[u8],
     buffer: &mut Arc<Vec<u8>>,
@@ -125,16 +129,19 @@ pub(super) fn messages_of(
     Ok(messages)
 }
 
-/// Appends the messages about slots that a frame is, which is this part of `buffer`. What is in them shares that, unless the
-/// frame is long: all of it would stay.
+/// Decodes the frame at range `frame` of `buffer` and appends its replication messages to
+/// `messages`.
+///
+/// The payloads share `buffer`, unless the frame is large, in which case sharing would keep too
+/// much memory alive.
 ///
 /// # Errors
 ///
-/// [`Malformed`]: the bytes are none; some may have been appended.
+/// [`Malformed`] if the frame is invalid. Some messages may already have been appended.
 ///
 /// # Panics
 ///
-/// When the buffer does not have that part.
+/// If `frame` is out of bounds.
 pub fn messages_in(
     buffer: &Arc<Vec<u8>>,
     frame: Range<usize>,
@@ -174,7 +181,7 @@ mod tests {
         let mut frames = Frames::default();
         assert!(frames.is_empty());
         for number in 0..300 {
-            // One is longer than a frame of several may be.
+            // One message exceeds the size limit of a shared frame.
             let len = if number == 100 { 2 * FULL_LEN } else { 1000 };
             frames.push(member(1 + u32::from(number % 3 == 0)), &part(number, len));
         }
@@ -188,7 +195,7 @@ mod tests {
                 let next = &mut next[usize::from(to == member(2))];
                 let Body::TransferPart { number, .. } = message.body else { panic!("a part") };
                 assert_eq!(number, *next);
-                // Every third is the second member's.
+                // Every third message goes to the second member.
                 *next += if to == member(2) { 3 } else { number % 3 };
                 count += 1;
             }

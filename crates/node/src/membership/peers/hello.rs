@@ -1,4 +1,4 @@
-//! The first frame of a connection: who dials whom, and what for.
+//! The hello, a connection's first frame, which identifies both ends and the lane.
 
 use ringhold_cluster::codec::Encode;
 use ringhold_cluster::control_message::Control;
@@ -8,27 +8,27 @@ use ringhold_types::id::{MapIdx, Member};
 use super::{Accepted, PeerOut, Peers};
 use crate::membership::controller::Sender;
 
-/// The version of the frames.
+/// Version of the peer protocol.
 pub const PEER_VERSION: u8 = 12;
 
-/// What a connection is for.
+/// The kind of traffic that a connection carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
-    /// What concerns the nodes.
+    /// Control messages.
     Control,
-    /// What concerns slots, but for what fills copies.
+    /// Replication messages, except state transfer.
     Data,
-    /// To see which process is there.
+    /// A probe that identifies the process at an address.
     Probe,
-    /// What concerns the metadata log.
+    /// Raft messages of the metadata log.
     Raft,
-    /// Requests of clients, and answers to them.
+    /// Forwarded client requests and their replies.
     Requests,
-    /// To tell a process which cluster knows its name ([`super::Call`]).
+    /// A recall, which invites a restarted process back into its cluster ([`super::Call`]).
     Call,
-    /// What fills copies.
+    /// State transfer to syncing replicas.
     Transfers,
-    /// What is for another member, or comes from one, whose link is cut.
+    /// Frames relayed to or from a member whose direct link is cut.
     Detour,
 }
 
@@ -47,11 +47,11 @@ ringhold_cluster::encoded_enum!(Lane, "connection" {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     pub(super) version: u8,
-    /// 0 while it is not known.
+    /// Cluster id, or 0 if it is not known yet.
     pub(super) cluster: u128,
     pub(super) from: Option<Member>,
     pub(super) to: Option<Member>,
-    /// Of the metadata log's lane: which part dials which.
+    /// On the Raft lane: the Raft ids of the dialer and the listener.
     pub(super) from_voter: RaftId,
     pub(super) to_voter: RaftId,
     pub(super) lane: Lane,
@@ -60,22 +60,23 @@ pub(super) struct Hello {
 ringhold_cluster::encoded_struct!(Hello { version, cluster, from, to, from_voter, to_voter, lane });
 
 impl Hello {
-    /// Whether this program knows what follows it.
+    /// Returns whether the hello has this build's protocol version.
     pub(super) fn is_of_this_version(&self) -> bool {
         self.version == PEER_VERSION
     }
 }
 
-/// What whoever is dialled by another version answers, its own behind it. It never changes, so that any two versions can tell.
+/// Prefix of the reply to a hello with a different version, followed by the listener's version.
+/// This format must never change, so that any two versions can detect a mismatch.
 const REFUSAL: &[u8] = b"version";
 
-/// The answer to a first frame of another version.
+/// Returns the reply to a hello with a different protocol version.
 #[must_use]
 pub fn refusal() -> Vec<u8> {
     [REFUSAL, &[PEER_VERSION]].concat()
 }
 
-/// The version of who gave this answer because it has another one than who asked.
+/// Returns the peer's protocol version if `answer` reports a version mismatch.
 #[must_use]
 pub fn refused_by(answer: &[u8]) -> Option<u8> {
     match answer.strip_prefix(REFUSAL) {
@@ -84,8 +85,8 @@ pub fn refused_by(answer: &[u8]) -> Option<u8> {
     }
 }
 
-/// The frames with which a process that is no member asks one for the map; the answer is a [`Control::MapWhole`] on the
-/// same connection.
+/// Returns the frames with which a non-member requests the map. The reply is a
+/// [`Control::MapWhole`] on the same connection.
 #[must_use]
 pub fn map_question() -> [Vec<u8>; 2] {
     let hello = Hello {
@@ -101,7 +102,8 @@ pub fn map_question() -> [Vec<u8>; 2] {
 }
 
 impl Peers {
-    /// Ends all connections on which `from` has said something: it broke a rule, and begins anew if it is an honest one.
+    /// Closes all inbound connections from `from` after a protocol violation. A correct peer
+    /// reconnects and starts over.
     pub fn send_away(&mut self, from: Sender, out: &mut Vec<PeerOut>) {
         let is_its = |_: &u64, accepted: &mut Option<Accepted>| {
             accepted.is_some_and(|accepted| accepted.from == from)

@@ -1,7 +1,9 @@
-//! Calling a node back: what a cluster tells the process that has come up at the address of one of its nodes that is gone.
+//! The recall message, which a cluster sends to a process that has started at the address of a
+//! missing node.
 //!
-//! A process that is started without being told whom to join does not know whether its predecessor had others. They know
-//! where that one listened, dial the address while nothing answers there, and say in the first frame who they are.
+//! A process started without seeds cannot know whether its predecessor belonged to a cluster. The
+//! other members know the predecessor's address. They keep connecting to it while the node is
+//! missing, and identify their cluster in the first frame.
 
 use std::sync::Arc;
 
@@ -12,27 +14,29 @@ use ringhold_types::id::NodeId;
 
 use super::hello::{Hello, Lane};
 
-/// The most addresses in a call: with any of them a process finds its cluster.
+/// Maximum number of addresses in a recall. Any one of them is enough to find the cluster.
 const ADDRESSES_MAX: usize = 16;
 
-/// The answer of a process that follows a call: it has no log of any cluster.
+/// The reply that accepts a recall. It also confirms that the process has no metadata log of any
+/// cluster.
 pub const FOLLOWS: &[u8] = &[1];
 
-/// The call of a cluster for one of its nodes.
+/// A cluster's request that one of its nodes rejoin it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
-    /// Which cluster.
+    /// Id of the recalling cluster.
     pub cluster: ClusterId,
-    /// The name of the node.
+    /// Name of the recalled node.
     pub name: NodeName,
-    /// Where other nodes of it are reached.
+    /// Peer addresses of other nodes in the cluster.
     pub peers: Vec<Arc<str>>,
 }
 
 encoded_struct!(Call { cluster, name, peers });
 
 impl Call {
-    /// The call for `node`; `None`: the map does not know it, or nobody else lives.
+    /// Builds the recall for `node`. Returns `None` if the node is unknown or no other node is
+    /// alive.
     pub(super) fn for_node(node: NodeId, map: &Map) -> Option<Self> {
         let name = map.node(node)?.name.clone();
         let others = map.nodes().filter(|(id, record)| *id != node && record.is_alive);
@@ -41,31 +45,32 @@ impl Call {
         (!peers.is_empty()).then_some(Self { cluster: map.cluster, name, peers })
     }
 
-    /// The first frame of the connection that it is said on.
+    /// Returns the first frame of a recall connection: the hello followed by the encoded recall.
     pub(super) fn frame(hello: &Hello, call: &[u8]) -> Vec<u8> {
         [&hello.to_bytes(), call].concat()
     }
 
-    /// The call that follows `hello` in a connection's first frame; `None`: there is none.
+    /// Decodes the recall that follows `hello` in a connection's first frame, if there is a valid
+    /// one.
     pub(super) fn after(hello: &Hello, mut reader: Reader<'_>) -> Option<Self> {
         let call = (hello.lane == Lane::Call).then(|| Self::decode(&mut reader).ok())??;
         (reader.is_empty() && !call.peers.is_empty()).then_some(call)
     }
 }
 
-/// What somebody wants who has dialled a process that is no node yet.
+/// The purpose of a connection to a process that is not a node yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Dialler {
-    /// To call it back.
+    /// A cluster is recalling the process.
     Caller(Call),
-    /// To talk to a member that was at this address, and will find that it is gone.
+    /// A peer is trying to reach the member that used to be at this address, and will find it gone.
     Bereaved,
-    /// Something that only a node can answer.
+    /// A request that only a running node can handle.
     Other,
 }
 
 impl Dialler {
-    /// Who sends this first frame.
+    /// Classifies a connection by its first frame.
     #[must_use]
     pub fn of_frame(frame: &[u8]) -> Self {
         let mut reader = Reader::new(frame);

@@ -1,16 +1,20 @@
-//! Ways around a cut link: two members that do not hear each other, while a third hears both, talk through it.
+//! Relaying around a cut link: two members that cannot reach each other communicate through a third
+//! that reaches both.
 //!
-//! Whom a member has not heard on connections of its own for [`SILENT`] may be dead, slow, or behind a cut link. Heartbeats and
-//! all else that concerns the nodes then go through a third member *as well*, in [`Lane::Detour`], and the other one does the
-//! same when it gets them. What a live member says comes both ways, so who is heard through others for [`SETTLED`] and not once
-//! on a connection of its own is behind a cut link ([`Hearing::Cut`]); a node that is dead or slow is not heard through others
-//! either. From then on, by the word of either end, all that concerns slots and clients takes the same way, until both ends have
-//! heard each other for [`SILENT`].
+//! A member that has sent nothing directly for [`SILENT`] may be dead, slow, or behind a cut link.
+//! Heartbeats and other control messages to it are then *also* relayed through a third member on
+//! [`Lane::Detour`], and the recipient does the same in return. A live member's messages normally
+//! arrive on both paths, and a dead or slow member's on neither. If only relayed messages arrive
+//! for [`SETTLED`], the link is considered cut ([`Hearing::Cut`]). Once either end reports this,
+//! replication and client traffic is relayed too, until both ends have received direct traffic for
+//! [`SILENT`].
 //!
-//! Requests and answers of clients are numbered on a detour, kept until they have arrived, and sent again: none is lost, done
-//! twice, or overtaken when the detour begins or ends. Only those that were on the cut link are in doubt.
+//! Relayed client requests and replies are numbered, kept until acknowledged, and retransmitted.
+//! None is lost, duplicated or reordered when relaying starts or stops. Only those that were in
+//! flight on the cut link are in doubt.
 //!
-//! One member in between at most. The metadata log takes no detour: whoever is cut off from its leader has the map of others.
+//! A frame passes through at most one relay. Raft traffic is never relayed: a node that is cut off
+//! from the leader gets the map from other members.
 
 #[cfg(test)]
 mod tests;
@@ -30,108 +34,112 @@ use super::{Accepted, PeerOut, Peers, QUEUE_LEN_MAX, Target, on_frame};
 use crate::forward_frame::ticket_of;
 use crate::membership::controller::Sender;
 
-/// Who was not heard for so long may be behind a cut link: by then its read lease is over, and it is not suspected yet.
+/// Time without direct traffic after which a link may be cut. By then the member's read lease has
+/// expired, but the member is not suspected yet.
 const SILENT: Duration = LEASE;
-/// Who is heard through others for so long, and not directly, is behind a cut link: two heartbeats in a row were lost.
+/// Time with only relayed traffic after which a link is considered cut: two consecutive heartbeats
+/// were lost.
 const SETTLED: Duration = HEARTBEAT_PERIOD.saturating_mul(2);
-/// A detour on which nothing came for so long leads nowhere.
+/// Time without relayed traffic after which a relay path is considered dead.
 const DEAD_END: Duration = DETECT;
-/// Requests of which none arrived for so long are sent again.
+/// Time without an acknowledgment after which relayed requests are retransmitted.
 const REPEAT: Duration = HEARTBEAT_PERIOD.saturating_mul(4);
-/// After a tick that is later than this nobody was silent: what waits in the sockets was not heard yet.
+/// Tick delay above which missing traffic is not held against peers, since their frames may still
+/// be unread in the sockets.
 const LATE: Duration = DETECT.checked_div(4).expect("not by zero");
 
-/// How a member is heard on connections of its own.
+/// State of the direct link from a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Hearing {
     #[default]
     Clear,
-    /// Not for [`SILENT`].
+    /// No direct traffic for [`SILENT`].
     Doubtful,
-    /// Not at all, while it speaks through others.
+    /// No direct traffic, although relayed traffic arrives.
     Cut,
 }
 
 encoded_enum!(Hearing, "hearing" { 0 => Clear, 1 => Doubtful, 2 => Cut });
 
-/// What a frame on the lane for detours begins with; the frame for the other lane follows, or nothing.
+/// Header of a frame on the relay lane. It is followed by the relayed frame, or by nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Head {
     from: Member,
     to: Member,
     lane: Lane,
-    /// How `from` hears `to`.
+    /// State of the direct link from `to`, as seen by `from`.
     hearing: Hearing,
-    /// The last request of `to` that has arrived.
+    /// Cumulative acknowledgment: the number of the last request received from `to`.
     arrived: u64,
     place: Place,
 }
 
 encoded_struct!(Head { from, to, lane, hearing, arrived, place });
 
-/// The place of a request, or an answer to one, among those that `from` sends `to` around.
+/// Position of a request or reply in the relayed stream from `from` to `to`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Place {
-    /// 0: it is none.
+    /// Sequence number, or 0 if the frame is neither a request nor a reply.
     number: u64,
-    /// The number of the one before it; 0: all before it have arrived.
+    /// Sequence number of the previous frame, or 0 if all earlier frames are acknowledged.
     before: u64,
 }
 
 encoded_struct!(Place { number, before });
 
-/// How the members are reached that this one exchanges heartbeats with.
+/// Link and relay state for all heartbeat peers.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     members: BTreeMap<Member, Contact>,
-    /// The last request of each member that came around: no other is taken twice.
+    /// Number of the last relayed request received from each member, used to drop duplicates.
     arrived: BTreeMap<Member, u64>,
-    /// The last number that was given to a request.
+    /// The last sequence number assigned.
     number: u64,
     ticked_at: Instant,
 }
 
 #[derive(Debug, Default)]
 struct Contact {
-    /// When a connection of its own brought something, and since when without a pause of [`SILENT`].
+    /// Time of the last direct traffic, and the time since which it has had no gap of [`SILENT`].
     heard_at: Instant,
     heard_since: Instant,
     hearing: Hearing,
-    /// How it hears this member, as it said through another one, and when.
+    /// The link state that the member last reported through a relay, and the time of that report.
     claim: (Hearing, Instant),
     way: Option<Way>,
-    /// Whether it is told everything through another member.
+    /// Whether all traffic to the member is relayed.
     is_around: bool,
-    /// Requests that were sent around and may not have arrived.
+    /// Relayed requests that are not acknowledged yet.
     sent: VecDeque<(u64, Vec<u8>)>,
-    /// Requests that wait: for the next tick, or until those in `sent` have arrived when the detour is over.
+    /// Requests waiting for the next tick or, after relaying has ended, for `sent` to be
+    /// acknowledged.
     held: Vec<Vec<u8>>,
-    /// The bytes of both.
+    /// Total bytes in `sent` and `held`.
     kept_len: usize,
-    /// When one arrived, or all were sent again.
+    /// Time of the last acknowledgment or retransmission.
     moved_at: Instant,
-    /// Whether its connections may be used directly, as was last said.
+    /// Whether the caller was last allowed to write to the member's connections directly.
     has_channels: bool,
-    /// What it was last told of its own requests, and of how it is heard.
+    /// The acknowledgment and link state last sent to the member.
     told: (u64, Hearing),
 }
 
-/// Through whom a member was heard.
+/// The relay through which a member's traffic last arrived.
 #[derive(Clone, Copy, Debug)]
 struct Way {
     via: Member,
-    /// The first time since it was heard directly.
+    /// Time of the first relayed frame since the last direct one.
     first: Option<Instant>,
     last: Instant,
 }
 
-/// What a tick brought.
+/// A relay state transition caused by a tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Turn {
     None,
-    /// The detour begins.
+    /// Relaying starts.
     Around,
-    /// What was sent on it may be lost.
+    /// The relay path timed out, so frames sent on it may be lost.
     DeadEnd,
 }
 
@@ -140,7 +148,7 @@ impl Contact {
         Self { heard_at: now, heard_since: now, ..Self::default() }
     }
 
-    /// One of its own connections has brought something.
+    /// Records direct traffic from the member.
     fn heard(&mut self, now: Instant) {
         if now.since(self.heard_at) >= SILENT {
             self.heard_since = now;
@@ -151,25 +159,28 @@ impl Contact {
         }
     }
 
-    /// `via` has brought something of it.
+    /// Records traffic from the member that was relayed by `via`.
     fn heard_around(&mut self, now: Instant, via: Member) {
-        // After a pause it begins anew: what a node has to say that stood still comes both ways, not at the same moment.
+        // Restart the count after a gap. When a paused node resumes, its messages arrive on both
+        // paths, but not at the same time.
         let is_steady = |way: &Way| now.since(way.last) < SETTLED;
         let first = self.way.filter(is_steady).and_then(|way| way.first).unwrap_or(now);
         self.way = Some(Way { via, first: Some(first), last: now });
     }
 
-    /// Whether all that it is told takes its own connections.
+    /// Returns whether all traffic to the member uses the direct connections.
     fn is_direct(&self) -> bool {
         !self.is_around && self.kept_len == 0
     }
 
-    /// Whether it is told what concerns the nodes through another member as well.
+    /// Returns whether either end doubts the direct link, in which case control messages are also
+    /// relayed.
     fn is_apart(&self) -> bool {
         self.hearing != Hearing::Clear || self.claim.0 != Hearing::Clear
     }
 
-    /// Does what time brings; `is_late`: nothing was heard since the last time.
+    /// Updates the link state. `is_late` means that this tick was delayed, so incoming frames may
+    /// be unread.
     fn tick(&mut self, now: Instant, is_late: bool) -> Turn {
         if is_late && self.hearing != Hearing::Cut {
             self.heard(now);
@@ -196,7 +207,7 @@ impl Contact {
         }
     }
 
-    /// Its requests up to `number` have arrived.
+    /// Drops the relayed requests that the member has acknowledged, up to `number`.
     fn arrived(&mut self, now: Instant, number: u64) {
         while let Some((_, frame)) = self.sent.pop_front_if(|(sent, _)| *sent <= number) {
             self.kept_len -= frame.len();
@@ -204,7 +215,8 @@ impl Contact {
         }
     }
 
-    /// What was sent to it may be lost. Requests that were not are to be sent anew; answers still wait.
+    /// Reports sent requests as in doubt and returns the unsent ones to the caller for a retry.
+    /// Replies stay queued.
     fn end_requests(&mut self, to: Member, out: &mut Vec<PeerOut>) {
         let is_request = |frame: &mut Vec<u8>| ticket_of(frame).is_some();
         let frames: Vec<Vec<u8>> = self.held.extract_if(.., is_request).collect();
@@ -215,7 +227,7 @@ impl Contact {
         out.push(PeerOut::Lost { to });
     }
 
-    /// Keeps a request for later; it comes back when there is no room for it.
+    /// Queues a request. Returns the frame if the queue is full.
     fn hold(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
         let len = self.kept_len.saturating_add(frame.len());
         if len > QUEUE_LEN_MAX && self.kept_len > 0 {
@@ -228,19 +240,20 @@ impl Contact {
 }
 
 impl Contacts {
-    /// Whether all that `member` is told takes its own connections.
+    /// Returns whether all traffic to `member` uses the direct connections.
     pub(super) fn is_direct(&self, member: Member) -> bool {
         self.members.get(&member).is_none_or(Contact::is_direct)
     }
 
-    /// Notes that a connection of `member` brought something.
+    /// Records direct traffic from `member`.
     pub(super) fn heard(&mut self, now: Instant, member: Member) {
         if let Some(contact) = self.members.get_mut(&member) {
             contact.heard(now);
         }
     }
 
-    /// Whether a request that came around is the next one of `from`; it has arrived then.
+    /// Returns whether a relayed request is the next one expected from `from`, and if so records it
+    /// as received.
     fn admits(&mut self, from: Member, place: Place) -> bool {
         let last = self.arrived.entry(from).or_default();
         let is_next = place.number > *last && place.before <= *last;
@@ -250,7 +263,8 @@ impl Contacts {
         is_next
     }
 
-    /// Through whom `member` is reached: whoever brought something of it, or one of the others after the other.
+    /// Chooses the relay for `member`: the one that last delivered its traffic, or else each
+    /// healthy peer in rotation.
     fn way_to(&self, member: Member) -> Option<Member> {
         let contact = self.members.get(&member)?;
         let is_there = |via: &Member| self.members.get(via).is_some_and(|it| !it.is_apart());
@@ -266,7 +280,7 @@ impl Contacts {
 }
 
 impl Peers {
-    /// Says with whom heartbeats are exchanged: to those there are ways around a cut link.
+    /// Sets the heartbeat peers. Relaying is available only for these members.
     pub fn set_contacts(
         &mut self,
         now: Instant,
@@ -285,18 +299,19 @@ impl Peers {
         self.contacts.arrived.retain(|member, _| map.is_alive(*member));
     }
 
-    /// Whether all with whom heartbeats are exchanged are heard directly, and hear this member so.
+    /// Returns whether the direct links to all heartbeat peers work in both directions.
     #[must_use]
     pub fn are_all_heard(&self) -> bool {
         self.contacts.members.values().all(|it| !it.is_around && !it.is_apart())
     }
 
-    /// The members that are told everything through a third.
+    /// Returns the members whose traffic is entirely relayed.
     pub fn around(&self) -> impl Iterator<Item = Member> + '_ {
         self.contacts.members.iter().filter(|(_, contact)| contact.is_around).map(|(it, _)| *it)
     }
 
-    /// Sends a frame to a member, around a link that is cut; it comes back when that cannot be.
+    /// Sends a frame to a member, through a relay if the link is cut. Returns the frame if it
+    /// cannot be sent.
     pub(super) fn tell(
         &mut self,
         now: Instant,
@@ -307,7 +322,7 @@ impl Peers {
     ) -> Result<(), Vec<u8>> {
         let contact = self.contacts.members.get_mut(&to);
         match contact.filter(|contact| contact.is_around || contact.kept_len > 0) {
-            // Nobody who could pass it on is known.
+            // No working relay is known.
             Some(Contact { is_around: true, way: None, .. }) if lane == Lane::Requests => {
                 Err(frame)
             }
@@ -324,7 +339,7 @@ impl Peers {
         }
     }
 
-    /// Sends what concerns the nodes around as well, to a member that may be behind a cut link.
+    /// Also sends a control frame through a relay if the link to `to` may be cut.
     pub(super) fn scout(
         &mut self,
         now: Instant,
@@ -355,7 +370,8 @@ impl Peers {
         self.say(now, Target::Member(via, Lane::Detour), map, whole, out);
     }
 
-    /// Sends the requests that wait: around, or directly when those that were sent around have arrived.
+    /// Sends the queued requests through the relay, or directly once all relayed requests are
+    /// acknowledged.
     fn release(&mut self, now: Instant, to: Member, map: &Map, out: &mut Vec<PeerOut>) {
         let Some(contact) = self.contacts.members.get_mut(&to) else { return };
         if !contact.is_around && !contact.sent.is_empty() {
@@ -399,7 +415,7 @@ impl Peers {
         }
     }
 
-    /// Sends again what has not arrived.
+    /// Retransmits the unacknowledged requests if they have timed out.
     fn repeat(&mut self, now: Instant, to: Member, map: &Map, out: &mut Vec<PeerOut>) {
         let Some(contact) = self.contacts.members.get_mut(&to) else { return };
         if contact.sent.is_empty() || now.since(contact.moved_at) < REPEAT {
@@ -419,7 +435,7 @@ impl Peers {
         }
     }
 
-    /// Looks for cut links, and does what time brings on detours.
+    /// Detects cut links and runs the relay timers.
     pub(super) fn tick_detours(&mut self, now: Instant, map: &Map, out: &mut Vec<PeerOut>) {
         let is_late = now.since(self.contacts.ticked_at) > LATE;
         self.contacts.ticked_at = now;
@@ -454,7 +470,8 @@ impl Peers {
         }
     }
 
-    /// Says that the connections of a member may be used directly again, once nothing has to go before.
+    /// Lets the caller write to a member's connections directly again, once no relayed frames are
+    /// pending.
     fn open_channels(&mut self, to: Member, out: &mut Vec<PeerOut>) {
         let Some(contact) = self.contacts.members.get_mut(&to) else { return };
         let (had_channels, is_direct) = (contact.has_channels, contact.is_direct());
@@ -472,11 +489,13 @@ impl Peers {
         }
     }
 
-    /// All that `member` is told takes a detour from now on: what was on its way may be lost.
+    /// Starts relaying all traffic to `member`. Frames in flight on the direct connections may be
+    /// lost.
     fn go_around(&mut self, member: Member, out: &mut Vec<PeerOut>) {
         mark("detour.taken");
         let lanes = [Lane::Data, Lane::Transfers, Lane::Requests];
-        // What its own connections still bring once the link is mended is out of date, and so is the news of their end.
+        // Close the inbound connections. When the link heals, they would deliver stale frames and
+        // stale close events.
         let is_old = |it: &Accepted| it.from == Sender::Member(member) && lanes.contains(&it.lane);
         let old = self.accepted.extract_if(.., |_, accepted| accepted.as_ref().is_some_and(is_old));
         out.extend(old.map(|(connection, _)| PeerOut::Close { connection }));
@@ -499,7 +518,7 @@ impl Peers {
         out.push(PeerOut::Reopened { member });
     }
 
-    /// Nothing came around for long: whether what was sent has arrived will not be told.
+    /// Abandons a relay path that has timed out. Its unacknowledged requests are in doubt.
     fn give_up(&mut self, member: Member, out: &mut Vec<PeerOut>) {
         mark("detour.dead-end");
         if let Some(contact) = self.contacts.members.get_mut(&member) {
@@ -508,7 +527,7 @@ impl Peers {
         }
     }
 
-    /// Hands a member what another one has sent for it.
+    /// Relays a frame from another member to `to`.
     pub fn pass_on(
         &mut self,
         now: Instant,
@@ -522,7 +541,7 @@ impl Peers {
         }
     }
 
-    /// A frame that `via` passes on, or that is to be passed on for it.
+    /// Handles a frame on the relay lane, which `via` either relayed to this node or wants relayed.
     pub(super) fn on_detour(
         &mut self,
         now: Instant,
@@ -544,13 +563,13 @@ impl Peers {
             return Err(Malformed::OutOfRange { what: "detour" });
         }
         let contact = self.contacts.members.get_mut(&from);
-        // Who is no contact yet, or no longer, says it again.
+        // Drop frames from members that are not currently heartbeat peers. The sender retransmits.
         let Some(contact) = contact.filter(|_| Some(to) == self.me) else { return Ok(()) };
         contact.heard_around(now, via);
         contact.claim = (head.hearing, now);
         contact.arrived(now, head.arrived);
         if head.hearing == Hearing::Cut && !contact.is_around {
-            // At once: an answer to what follows has to take the same way.
+            // Start relaying immediately, because the reply to this frame must take the same path.
             contact.is_around = true;
             self.go_around(from, out);
         }

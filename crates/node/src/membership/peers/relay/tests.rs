@@ -1,4 +1,5 @@
-//! Three members on a network in which a link can be cut, and one of them can stand still.
+//! Relay tests with three members on a simulated network, in which one link can be cut and one
+//! member paused.
 
 use std::collections::VecDeque;
 
@@ -16,7 +17,7 @@ use crate::membership::controller::To;
 
 const TICK: Duration = Duration::from_millis(10);
 
-/// What comes to a member.
+/// An event delivered to a member.
 #[derive(Debug)]
 enum Event {
     Accepted(u64),
@@ -29,16 +30,16 @@ struct Net {
     map: Map,
     members: Vec<Member>,
     peers: Vec<Peers>,
-    /// The ends of connections.
+    /// Maps each end of a connection, as (member, connection id), to the other end.
     ends: BTreeMap<(usize, u64), (usize, u64)>,
-    /// From whom to whom, what: in this order.
+    /// Events in flight, as (sender, receiver, event), in delivery order.
     wire: VecDeque<(usize, usize, Event)>,
     cut: Option<[usize; 2]>,
     still: Option<usize>,
     now: Instant,
-    /// The requests that each has got.
+    /// The request frames that each member has received.
     requests: [Vec<Vec<u8>>; 3],
-    /// How often each was told that requests may be lost, and which were not sent.
+    /// How often each member was notified of requests in doubt.
     lost: [usize; 3],
     unsent: Vec<Vec<u8>>,
 }
@@ -107,7 +108,7 @@ impl Net {
                     self.carry_out(from, more);
                 }
                 PeerOut::Request { frame, .. } => self.requests[from].push(frame),
-                // All that is told here takes this way anyway.
+                // This test sends everything through `Peers` and never uses a connection directly.
                 PeerOut::ChannelOpen { .. }
                 | PeerOut::SlotsOpen { .. }
                 | PeerOut::RequestsOpen { .. } => {}
@@ -125,7 +126,7 @@ impl Net {
         }
     }
 
-    /// Delivers what can arrive.
+    /// Delivers all events that are not blocked by the cut or the pause.
     fn deliver(&mut self) {
         let mut stuck = VecDeque::new();
         while let Some((from, to, event)) = self.wire.pop_front() {
@@ -152,7 +153,8 @@ impl Net {
         self.wire = stuck;
     }
 
-    /// Lets time pass, in which everybody that does not stand still says something to everybody else every [`HEARTBEAT_PERIOD`].
+    /// Advances time. Every running member sends a message to all others once per
+    /// [`HEARTBEAT_PERIOD`].
     fn pass(&mut self, time: Duration) {
         let end = self.now.after(time);
         while self.now < end {
@@ -176,7 +178,7 @@ impl Net {
         }
     }
 
-    /// Has one send another an answer with this number.
+    /// Sends a reply frame with this number from one member to another.
     fn ask(&mut self, from: usize, to: usize, number: u32) {
         let outcome = Outcome::Done(b"+OK\r\n");
         let answer = Frame::Answer { ticket: ticket(0, 1, number), map: MapIdx(0), outcome };
@@ -230,7 +232,7 @@ fn requests_are_taken_once_and_in_their_order_when_the_link_is_mended() {
     };
     go_on(&mut net, DETECT);
     assert!(net.is_around(0, 1));
-    // Nobody passes on what is sent now: it is sent again.
+    // Drop the frames sent to the relay, to force a retransmission.
     net.still = Some(2);
     go_on(&mut net, 2 * HEARTBEAT_PERIOD);
     let sent = net.wire.len();
@@ -282,7 +284,7 @@ fn who_dials_anew_lost_what_was_on_its_connection_before() {
     net.ask(0, 1, 1);
     net.deliver();
     assert_eq!((net.numbers(1), net.lost), (vec![1], [0; 3]));
-    // Its kernel has given the connection up, and the other one's was not told.
+    // The dialer's kernel drops the connection without the listener noticing.
     let dialled = |(end, _): (&(usize, u64), &(usize, u64))| (end.0 == 0).then_some(end.1);
     let connection = net.ends.iter().find_map(dialled).expect("it has dialled");
     let mut out = Vec::new();
