@@ -660,7 +660,7 @@ impl Peers {
         }
         if let Target::Call(node) = target {
             let answer = (frame == FOLLOWS).then_some(PeerOut::Followed { node });
-            out.push(answer.ok_or(Malformed::OutOfRange { what: "answer to a call" })?);
+            out.push(answer.ok_or(Malformed::OutOfRange { what: "reply to a recall" })?);
             return Ok(());
         }
         let control = Control::from_bytes(frame)?;

@@ -191,9 +191,9 @@ mod tests {
             let mut reader = Reader::new(&frame);
             let mut count = 0;
             while !reader.is_empty() {
-                let message = Message::decode(&mut reader).expect("it is whole");
+                let message = Message::decode(&mut reader).expect("frames contain whole messages");
                 let next = &mut next[usize::from(to == member(2))];
-                let Body::TransferPart { number, .. } = message.body else { panic!("a part") };
+                let Body::TransferPart { number, .. } = message.body else { panic!("expected a transfer part") };
                 assert_eq!(number, *next);
                 // Every third message goes to the second member.
                 *next += if to == member(2) { 3 } else { number % 3 };
@@ -202,7 +202,7 @@ mod tests {
             assert!(frame.len() <= FULL_LEN || count == 1, "{} bytes", frame.len());
             longest = longest.max(count);
         }
-        assert_eq!(next, [301, 300], "all have left");
-        assert!(longest > 20, "few frames hold them");
+        assert_eq!(next, [301, 300], "all messages were emitted");
+        assert!(longest > 20, "messages are batched into few frames");
     }
 }

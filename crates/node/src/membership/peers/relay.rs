@@ -46,7 +46,7 @@ const DEAD_END: Duration = DETECT;
 const REPEAT: Duration = HEARTBEAT_PERIOD.saturating_mul(4);
 /// Tick delay above which missing traffic is not held against peers, since their frames may still
 /// be unread in the sockets.
-const LATE: Duration = DETECT.checked_div(4).expect("not by zero");
+const LATE: Duration = DETECT.checked_div(4).expect("the divisor is not zero");
 
 /// State of the direct link from a member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

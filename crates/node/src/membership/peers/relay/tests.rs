@@ -49,7 +49,7 @@ impl Net {
         let announced = |number: u8| {
             Announcement::of(u128::from(number), u64::from(number), &(number - 1).to_string())
         };
-        let name = |number: u8| NodeName::new(&format!("n{number}")).expect("a name");
+        let name = |number: u8| NodeName::new(&format!("n{number}")).expect("the name is valid");
         let settings = Settings::STANDARD;
         let founding = Founding { cluster: ClusterId(7), hash_seed: 1, settings, slots: SLOTS };
         let mut map = Map::founded(founding, name(1), announced(1));
@@ -88,7 +88,7 @@ impl Net {
         for output in out {
             match output {
                 PeerOut::Connect { connection, address } => {
-                    let to: usize = address.parse().expect("an address is a number");
+                    let to: usize = address.parse().expect("addresses are member indexes");
                     let accepted = self.ends.len() as u64;
                     self.ends.insert((from, connection), (to, accepted));
                     self.ends.insert((to, accepted), (from, connection));
@@ -208,7 +208,7 @@ fn two_members_whose_link_is_cut_talk_through_the_third() {
     net.cut = Some([0, 1]);
     net.pass(SILENT + SETTLED + 3 * HEARTBEAT_PERIOD);
     assert!(net.is_around(0, 1) && net.is_around(1, 0) && !net.is_around(0, 2));
-    assert_eq!((net.lost[0], net.lost[1], net.lost[2]), (1, 1, 0), "what was on the cut link");
+    assert_eq!((net.lost[0], net.lost[1], net.lost[2]), (1, 1, 0), "frames on the cut link are in doubt");
     for number in 0..3 {
         net.ask(0, 1, number);
         net.ask(1, 0, number);
@@ -242,7 +242,7 @@ fn requests_are_taken_once_and_in_their_order_when_the_link_is_mended() {
     go_on(&mut net, HEARTBEAT_PERIOD);
     net.cut = None;
     go_on(&mut net, 2 * DETECT);
-    assert!(!net.is_around(0, 1) && !net.is_around(1, 0), "the link is good");
+    assert!(!net.is_around(0, 1) && !net.is_around(1, 0), "relaying stops when the link heals");
     net.pass(DETECT);
     assert_eq!(net.numbers(1), (0..u64::from(number)).collect::<Vec<_>>());
 }
@@ -269,7 +269,7 @@ fn an_answer_waits_until_whoever_asked_is_reached_again() {
     net.cut = Some([0, 1]);
     net.ask(0, 1, 5);
     let dialled = |(end, _): (&(usize, u64), &(usize, u64))| (end.0 == 0).then_some(end.1);
-    let connection = net.ends.iter().find_map(dialled).expect("it dials");
+    let connection = net.ends.iter().find_map(dialled).expect("a connection was attempted");
     let mut out = Vec::new();
     net.peers[0].closed(net.now, connection, &net.map, &mut out);
     net.carry_out(0, out);
@@ -286,13 +286,13 @@ fn who_dials_anew_lost_what_was_on_its_connection_before() {
     assert_eq!((net.numbers(1), net.lost), (vec![1], [0; 3]));
     // The dialer's kernel drops the connection without the listener noticing.
     let dialled = |(end, _): (&(usize, u64), &(usize, u64))| (end.0 == 0).then_some(end.1);
-    let connection = net.ends.iter().find_map(dialled).expect("it has dialled");
+    let connection = net.ends.iter().find_map(dialled).expect("a connection was opened");
     let mut out = Vec::new();
     net.now = net.now.after(HEARTBEAT_PERIOD);
     net.peers[0].closed(net.now, connection, &net.map, &mut out);
     net.carry_out(0, out);
     net.deliver();
-    assert_eq!(net.lost, [1, 1, 0], "answers of either may be lost");
+    assert_eq!(net.lost, [1, 1, 0], "replies may be lost on both sides");
 }
 
 #[test]
