@@ -1,4 +1,4 @@
-//! Entries of the log and the map that it begins with, as messages carry them and a disk keeps them.
+//! Log entries and snapshots, in the form used in messages and on disk.
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -10,21 +10,22 @@ use crate::codec::{
     Decode, Encode, Malformed, Reader, encode_bytes, encode_list, encoded_enum, encoded_struct,
 };
 
-/// The most entries in one message; what a follower lacks beyond that travels in the next one.
+/// Maximum number of entries in one message. Further entries go in the next message.
 pub const ENTRIES_MAX: usize = 8192;
-/// The most bytes of commands in one message: what the log cuts at ([`super::APPEND_LEN_MAX`]) and one entry more.
+/// Maximum size of the commands in one message, in bytes: the append limit
+/// ([`super::APPEND_LEN_MAX`]) plus one entry.
 pub const ENTRIES_LEN_MAX: usize = super::APPEND_LEN_MAX + ENTRY_LEN_MAX;
 
-/// The map at an index, as a snapshot carries it and a disk keeps it.
+/// A snapshot of the map at one log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SavedMap {
-    /// The index of the log.
+    /// Index of the last entry that the snapshot includes.
     pub idx: u64,
-    /// The term of the entry there.
+    /// Term of that entry.
     pub term: u64,
-    /// Who votes and learns as of there.
+    /// Voters and learners as of that entry.
     pub membership: Membership,
-    /// The bytes of the map, at most [`super::SNAPSHOT_LEN_MAX`].
+    /// The encoded map, at most [`super::SNAPSHOT_LEN_MAX`] bytes.
     pub map: Bytes,
 }
 
@@ -42,39 +43,36 @@ impl Decode for Bytes {
     }
 }
 
-/// Entry of the log.
+/// An entry of the metadata log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogEntry {
-    /// Its index.
     pub idx: u64,
-    /// The term of the leader that made it.
+    /// Term of the leader that created the entry.
     pub term: u64,
-    /// What it says.
     pub payload: Payload,
 }
 
 encoded_struct!(LogEntry { idx, term, payload });
 
-/// What an entry says.
+/// The contents of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Payload {
-    /// Nothing: the first entry of a leader.
+    /// The no-op entry that a new leader appends first.
     Nothing,
-    /// The bytes of a list of commands, at most [`ENTRY_LEN_MAX`].
+    /// An encoded list of commands, at most [`ENTRY_LEN_MAX`] bytes.
     Commands {
-        /// The bytes.
         bytes: Bytes,
     },
-    /// A change of who votes and learns; an empty one ends a joint configuration.
+    /// A change of voters and learners. An empty change leaves a joint configuration.
     Membership {
-        /// The changes, at most [`super::membership::MEMBERS_MAX`].
+        /// At most [`super::membership::MEMBERS_MAX`] changes.
         changes: Vec<Change>,
     },
 }
 
 encoded_enum!(Payload, "entry" { 0 => Nothing, 1 => Commands { bytes }, 2 => Membership { changes } });
 
-/// Entries in one message, at most [`ENTRIES_MAX`] and [`ENTRIES_LEN_MAX`].
+/// The entries of one message, limited by [`ENTRIES_MAX`] and [`ENTRIES_LEN_MAX`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entries(pub Vec<LogEntry>);
 
@@ -112,18 +110,18 @@ impl Payload {
         }
     }
 
-    /// Checks its own bounds.
+    /// Checks that the payload is within its size limits.
     pub(super) fn check_len(&self) -> Result<(), Malformed> {
         let is_valid = match self {
             Self::Nothing => true,
-            // No commands are no bytes: one value has one encoding.
+            // An empty payload must be encoded as `Nothing`, so that the encoding is unique.
             Self::Commands { bytes } => (1..=ENTRY_LEN_MAX).contains(&bytes.len()),
             Self::Membership { changes } => Change::are_plausible(changes),
         };
         if is_valid { Ok(()) } else { Err(Malformed::OutOfRange { what: "length of an entry" }) }
     }
 
-    /// The bytes of its commands.
+    /// Returns the encoded commands, which are empty for other payloads.
     pub(super) fn commands(&self) -> Bytes {
         match self {
             Self::Nothing | Self::Membership { .. } => Bytes::new(),
@@ -132,7 +130,7 @@ impl Payload {
     }
 }
 
-/// The bytes of a membership change inside the crate's log.
+/// Converts a membership change to the representation of the `raft` crate.
 pub(super) fn change_to_raft(changes: &[Change]) -> ConfChangeV2 {
     let mut change = ConfChangeV2::default();
     for one in changes {

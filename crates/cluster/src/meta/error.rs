@@ -1,25 +1,25 @@
-//! Why the log does not do what it was asked.
+//! Errors returned by requests to the metadata log.
 
 use std::fmt;
 
 use super::membership::RaftId;
 
-/// Why commands are not proposed.
+/// The reason that a proposal was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Another node leads, or nobody does. Ask there.
+    /// This node is not the leader. Send the request to the leader.
     NotLeader {
-        /// Who leads, if known.
+        /// The current leader, if known.
         leader: Option<RaftId>,
     },
-    /// More bytes than one entry holds: to be split.
+    /// The commands do not fit in one entry and must be split.
     TooLong {
-        /// Their length.
+        /// Encoded size of the commands, in bytes.
         len: usize,
-        /// The most there may be.
+        /// Size limit, in bytes.
         max: usize,
     },
-    /// Too much is proposed and not committed, or leadership is being transferred. A retry helps.
+    /// Too many entries are uncommitted, or a leadership transfer is in progress. Retry later.
     Busy,
 }
 
@@ -36,17 +36,16 @@ impl fmt::Display for ProposeError {
 
 impl std::error::Error for ProposeError {}
 
-/// Why leadership is not transferred.
+/// The reason that a leadership transfer was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TransferError {
-    /// Another node leads, or nobody does.
+    /// This node is not the leader.
     NotLeader {
-        /// Who leads, if known.
+        /// The current leader, if known.
         leader: Option<RaftId>,
     },
-    /// The target is this node, or does not vote.
+    /// The target is this node or is not a voter.
     NotVoter {
-        /// The target.
         id: RaftId,
     },
 }
@@ -63,39 +62,36 @@ impl fmt::Display for TransferError {
 
 impl std::error::Error for TransferError {}
 
-/// Why a membership change is not proposed.
+/// The reason that a membership change was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MembershipError {
-    /// Another node leads, or nobody does. Ask there.
+    /// This node is not the leader. Send the request to the leader.
     NotLeader {
-        /// Who leads, if known.
+        /// The current leader, if known.
         leader: Option<RaftId>,
     },
-    /// An earlier change, or the leader's first entry, is not applied yet, or leadership is being transferred. A
-    /// retry helps.
+    /// An earlier change or the leader's first entry has not been applied yet, or a leadership
+    /// transfer is in progress. Retry later.
     Busy,
-    /// No changes, too many, or two about one member.
+    /// The list of changes is empty, is too long, or names a member twice.
     Implausible,
-    /// Only a learner, which has the log, becomes a voter.
+    /// The node to promote is not a learner. Only a learner, which already has the log, can become
+    /// a voter.
     NotLearner {
-        /// Who is none.
         id: RaftId,
     },
-    /// It learns already.
+    /// The node is already a learner.
     AlreadyMember {
-        /// Who.
         id: RaftId,
     },
-    /// It neither votes nor learns.
+    /// The node is neither a voter nor a learner.
     NotMember {
-        /// Who.
         id: RaftId,
     },
-    /// A leader transfers its leadership before it leaves.
+    /// The leader must transfer leadership before it is removed or demoted.
     Leader,
-    /// There would be too many members.
+    /// The change would exceed the member limit.
     TooMany {
-        /// The most there may be.
         max: usize,
     },
 }

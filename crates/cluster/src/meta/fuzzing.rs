@@ -1,5 +1,7 @@
-//! Two properties of the log, for the tests of fixed seeds and for the fuzzer: whatever peers send, in whatever order, a
-//! node goes on and keeps its invariants; whatever a file holds, it is read or refused.
+//! Fuzzing harnesses for the metadata log, shared by the fuzzer and the fixed-seed tests.
+//!
+//! They check two properties. A node survives any sequence of peer messages with its invariants
+//! intact, and any file content is either recovered or rejected.
 
 use ringhold_types::slot::SLOTS;
 
@@ -14,11 +16,11 @@ use crate::map::command::Command;
 use crate::map::node::{Announcement, NodeName};
 use crate::map::{ClusterId, Founding, Map, Settings};
 
-/// This node, and the peers that send to it.
+/// Raft id of the node under test. Its peers have the ids from 2 to `PEERS`.
 const ME: RaftId = RaftId(1);
 const PEERS: u64 = 4;
 
-/// Bytes that say what to do; zeros when they are used up.
+/// Fuzzer input, consumed one byte at a time. Yields zeros once it is exhausted.
 struct Wishes<'a>(&'a [u8]);
 
 impl Wishes<'_> {
@@ -32,7 +34,7 @@ impl Wishes<'_> {
         self.byte() % 2 == 1
     }
 
-    /// A number near one that matters, or far from all.
+    /// Returns a value that is usually close to `number` and sometimes extreme.
     fn near(&mut self, number: u64) -> u64 {
         match self.byte() {
             byte @ 0..=200 => number.saturating_add(u64::from(byte % 8)).saturating_sub(3),
@@ -171,7 +173,7 @@ fn map() -> Map {
     Map::founded(founding, NodeName::new("a").expect("a name"), announced)
 }
 
-/// A voter among three that begins as one of several things.
+/// Creates the node under test, as a bootstrapped leader, a joining node, or one of three voters.
 fn node(kind: u8) -> MetaLog {
     let durability = if kind.is_multiple_of(2) { Durability::Memory } else { Durability::Disk };
     match kind / 2 % 3 {
@@ -192,7 +194,7 @@ fn node(kind: u8) -> MetaLog {
     }
 }
 
-/// Writes what is to be written; the file must stay one that can be read.
+/// Performs the pending disk writes and checks that the file stays recoverable.
 fn write(log: &mut MetaLog, out: &mut MetaOut, file: &mut Vec<u8>) {
     let header = disk::Header { raft_id: ME, cluster: ClusterId(1), nonce: 1 };
     while let Some(persist) = out.persist.take() {
@@ -206,11 +208,12 @@ fn write(log: &mut MetaLog, out: &mut MetaOut, file: &mut Vec<u8>) {
     }
 }
 
-/// Sends a node what `data` says, and returns how many messages got past the rules.
+/// Drives a node with the operations encoded in `data`. Returns the number of messages that passed
+/// validation.
 ///
 /// # Panics
 ///
-/// When the node does, or when an invariant is broken.
+/// If the node panics or violates an invariant.
 #[must_use]
 pub fn exercise(data: &[u8]) -> usize {
     let mut wishes = Wishes(data);
@@ -256,7 +259,7 @@ pub fn exercise(data: &[u8]) -> usize {
                 let from = wishes.peer();
                 let message = wishes.message(&log, from);
                 let bytes = message.to_bytes();
-                // What its decoder would not let pass does not come from a peer.
+                // A message that fails to decode would never reach the log.
                 if let Ok(message) = MetaMessage::from_bytes(&bytes) {
                     stepped += usize::from(log.step(from, message, &mut out).is_ok());
                 }
@@ -269,7 +272,7 @@ pub fn exercise(data: &[u8]) -> usize {
     stepped
 }
 
-/// Payload of a frame that need not say anything.
+/// A frame payload of arbitrary bytes.
 struct Raw<'a>(&'a [u8]);
 
 impl Encode for Raw<'_> {
@@ -278,12 +281,12 @@ impl Encode for Raw<'_> {
     }
 }
 
-/// Reads a file of which `data` says what it holds: any bytes, or frames that are whole and say anything. Returns whether
-/// it can be used; a node starts from it then.
+/// Builds a file from `data`, either as raw bytes or as valid frames with arbitrary payloads, and
+/// tries to recover it. If recovery succeeds, starts a node from the file and returns true.
 ///
 /// # Panics
 ///
-/// When reading does, or the node that starts.
+/// If recovery or the started node panics.
 #[must_use]
 pub fn exercise_file(data: &[u8]) -> bool {
     let mut wishes = Wishes(data);

@@ -1,4 +1,4 @@
-//! Who votes on the metadata log and who learns it.
+//! The voters and learners of the metadata log.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -8,10 +8,11 @@ use raft::eraftpb::ConfState;
 use super::error::MembershipError;
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum, encoded_struct};
 
-/// The most voters and learners at a time, those of both halves of a joint configuration together.
+/// Maximum number of voters and learners, counting both halves of a joint configuration.
 pub const MEMBERS_MAX: usize = 16;
 
-/// A voter's or learner's identity: never 0, never used again; whoever comes back without its log is another one.
+/// The identity of a voter or learner. It is never 0 and never reused: a node that restarts without
+/// its log gets a new id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RaftId(pub u64);
 
@@ -36,19 +37,16 @@ impl Decode for RaftId {
 /// One step of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// A learner becomes a voter.
+    /// Promotes a learner to voter.
     AddVoter {
-        /// Which one.
         id: RaftId,
     },
-    /// Somebody begins to learn, or a voter becomes a learner.
+    /// Adds a learner, or demotes a voter to learner.
     AddLearner {
-        /// Who.
         id: RaftId,
     },
-    /// A voter or learner leaves for good.
+    /// Permanently removes a voter or learner.
     Remove {
-        /// Which one.
         id: RaftId,
     },
 }
@@ -60,7 +58,7 @@ encoded_enum!(Change, "membership change" {
 });
 
 impl Change {
-    /// Whom it is about.
+    /// Returns the member that the change applies to.
     #[must_use]
     pub fn id(&self) -> RaftId {
         match self {
@@ -68,61 +66,62 @@ impl Change {
         }
     }
 
-    /// Whether they are few, and each about another member.
+    /// Returns whether `changes` has at most `MEMBERS_MAX` items, with distinct nonzero ids.
     pub(super) fn are_plausible(changes: &[Self]) -> bool {
         let ids: BTreeSet<RaftId> = changes.iter().map(Self::id).collect();
         changes.len() <= MEMBERS_MAX && ids.len() == changes.len() && !ids.contains(&RaftId(0))
     }
 }
 
-/// Who votes and who learns as of one index of the log. Each list is in ascending order.
+/// The voters and learners at one log index. Each list is sorted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
-    /// Who votes; in a joint configuration the new half.
+    /// The voters, or the new voters in a joint configuration.
     pub voters: Vec<RaftId>,
-    /// Who is sent the log and does not vote.
+    /// Members that receive the log but do not vote.
     pub learners: Vec<RaftId>,
-    /// The old half of a joint configuration; empty: there is none.
+    /// The old voters of a joint configuration. Empty otherwise.
     pub outgoing: Vec<RaftId>,
-    /// Voters of the old half that become learners with its end.
+    /// Old voters that become learners when the joint configuration ends.
     pub learners_next: Vec<RaftId>,
 }
 
 encoded_struct!(Membership { voters, learners, outgoing, learners_next });
 
 impl Membership {
-    /// One voter, nobody else.
+    /// Creates a membership with a single voter.
     #[must_use]
     pub fn of_one(id: RaftId) -> Self {
         Self { voters: vec![id], ..Self::default() }
     }
 
-    /// Whether it is the one before anything of the log is known.
+    /// Returns whether this is the empty membership of a node that has not received the log yet.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         self.voters.is_empty()
     }
 
-    /// Whether two majorities decide.
+    /// Returns whether this is a joint configuration, which needs a quorum of both voter sets.
     #[must_use]
     pub fn is_joint(&self) -> bool {
         !self.outgoing.is_empty()
     }
 
-    /// Whether `id` votes, in either half.
+    /// Returns whether `id` is in either voter set.
     #[must_use]
     pub fn is_voter(&self, id: RaftId) -> bool {
         self.voters.contains(&id) || self.outgoing.contains(&id)
     }
 
-    /// Whether `id` votes or learns.
+    /// Returns whether `id` is a voter or a learner.
     #[must_use]
     pub fn contains(&self, id: RaftId) -> bool {
         self.is_voter(id) || self.learners.contains(&id)
     }
 
-    /// Whether it can be: somebody votes; nobody is twice in a list; voters do not learn; who is to learn later
-    /// leaves the voters now; at most [`MEMBERS_MAX`].
+    /// Returns whether the membership is valid: it has a voter, the lists are sorted without
+    /// duplicates, no voter is also a learner, `learners_next` has only outgoing voters, and there
+    /// are at most [`MEMBERS_MAX`] members.
     #[must_use]
     pub fn is_coherent(&self) -> bool {
         let lists = [&self.voters, &self.learners, &self.outgoing, &self.learners_next];
@@ -158,12 +157,12 @@ impl Membership {
         let mut state = ConfState::from((ids(&self.voters), ids(&self.learners)));
         state.set_voters_outgoing(ids(&self.outgoing));
         state.set_learners_next(ids(&self.learners_next));
-        // Every joint configuration of ours ends by itself.
+        // Joint configurations are always left automatically.
         state.auto_leave = self.is_joint();
         state
     }
 
-    /// Why `changes` may not be proposed by `leader`; `None`: they may.
+    /// Returns the reason that `leader` may not propose `changes`, or `None` if they are allowed.
     pub(super) fn objection(&self, leader: RaftId, changes: &[Change]) -> Option<MembershipError> {
         if changes.is_empty() || !Change::are_plausible(changes) {
             return Some(MembershipError::Implausible);
@@ -193,7 +192,8 @@ impl Membership {
         is_too_many.then_some(MembershipError::TooMany { max: MEMBERS_MAX })
     }
 
-    /// Whether there are not too many members with those that `changes` name. While they are joint, who leaves counts.
+    /// Returns whether the current members plus those in `changes` stay within the limit. Departing
+    /// members count, because they remain during the joint phase.
     pub(super) fn has_room_for(&self, changes: &[Change]) -> bool {
         let lists = [&self.voters, &self.learners, &self.outgoing, &self.learners_next];
         let present = lists.into_iter().flatten().copied();

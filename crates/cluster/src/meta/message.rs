@@ -1,9 +1,9 @@
-//! What voters and learners say to each other, as values with bytes of our own.
+//! Raft messages between voters and learners, with their own wire encoding.
 //!
-//! The crate `raft` speaks protobuf; peers' bytes never reach that decoder. A message here can say only what the rules
-//! of the log leave open: proposals, local events and transfers on request have no encoding, a read names exactly one
-//! context, a membership change is a short list. What depends on the state of a node (`super::check`) is looked at
-//! before a message is stepped.
+//! The `raft` crate uses protobuf, but peer input never reaches that decoder. This encoding can
+//! express only the messages that the protocol needs: proposals, local events and transfer requests
+//! have no encoding, a read carries exactly one context, and a membership change is a short list.
+//! Checks that depend on the node's state (`super::check`) run before a message is stepped.
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -13,111 +13,103 @@ use super::entry::{Entries, LogEntry, SavedMap};
 use super::membership::RaftId;
 use crate::codec::{Decode, Encode, Malformed, Reader, encoded_enum, encoded_struct};
 
-/// The longest message, in bytes: one with a snapshot. Longer bytes are refused before they are looked at.
+/// Maximum size of a message, in bytes, which is enough for a snapshot. Longer input is rejected
+/// before decoding.
 pub const MESSAGE_LEN_MAX: usize = SNAPSHOT_LEN_MAX + 4096;
-/// What the crate writes into the context of a vote request that a leader asked for.
+/// The context that `raft` puts in a vote request caused by a leadership transfer.
 const TRANSFER: &[u8] = b"CampaignTransfer";
 
-/// One message from one voter or learner to another.
+/// A Raft message between two voters or learners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MetaMessage {
-    /// To whom.
     pub to: RaftId,
-    /// From whom.
     pub from: RaftId,
-    /// The sender's term, or the one it asks votes for; 0 in a [`Body::ReadRequest`] alone.
+    /// The sender's term, or the term for which it requests votes. 0 only in a
+    /// [`Body::ReadRequest`].
     pub term: u64,
-    /// What it says.
     pub body: Body,
 }
 
-/// What a message says.
+/// The contents of a Raft message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// A leader's entries, which follow the one at `idx`.
+    /// Entries from the leader that follow the entry at `idx`.
     Append {
-        /// The index before the first entry.
+        /// Index of the entry that precedes `entries`.
         idx: u64,
-        /// The term of the entry there.
+        /// Term of the entry at `idx`.
         log_term: u64,
-        /// What is committed.
+        /// The leader's commit index.
         commit: u64,
-        /// The entries.
         entries: Entries,
     },
-    /// A follower has everything up to `idx`.
+    /// A follower acknowledges all entries up to `idx`.
     Appended {
-        /// The index.
         idx: u64,
-        /// What the follower knows to be committed.
+        /// The follower's commit index.
         commit: u64,
     },
-    /// A follower does not have the entry that an append follows.
+    /// A follower rejects an append because it lacks the preceding entry.
     Refused {
-        /// The index of that entry.
+        /// Index of that preceding entry.
         idx: u64,
-        /// Where the logs may agree.
+        /// An index at which the two logs may match.
         hint: u64,
-        /// The follower's term there.
+        /// The follower's term at `hint`.
         hint_term: u64,
-        /// What the follower knows to be committed.
+        /// The follower's commit index.
         commit: u64,
     },
-    /// A candidate asks for a vote.
+    /// A candidate requests a vote.
     VoteRequest {
-        /// Its last index.
+        /// The candidate's last index.
         idx: u64,
-        /// The term there.
+        /// Term of the entry at `idx`.
         log_term: u64,
-        /// What it knows to be committed.
+        /// The candidate's commit index.
         commit: u64,
-        /// The term there.
+        /// Term of the entry at `commit`.
         commit_term: u64,
-        /// How serious it is.
         kind: Vote,
     },
-    /// A voter answers.
+    /// A voter's reply to a vote request.
     Voted {
-        /// Whether it is the answer to a pre-vote.
+        /// Whether this replies to a pre-vote.
         is_pre: bool,
-        /// Whether the vote is given.
         is_granted: bool,
-        /// What the voter knows to be committed, when the vote is not given.
+        /// The voter's commit index, set if the vote is rejected.
         commit: u64,
-        /// The term there.
+        /// Term of the entry at `commit`.
         commit_term: u64,
     },
-    /// A leader's whole state, for who is too far behind.
+    /// The leader's snapshot, for a follower that is too far behind.
     Snapshot {
-        /// The state.
         snapshot: SavedMap,
     },
-    /// A leader is there.
+    /// A heartbeat from the leader.
     Heartbeat {
-        /// What is committed and known to the follower.
+        /// The commit index, limited to the entries that the follower has.
         commit: u64,
-        /// The read that an answer confirms.
+        /// The read that a reply will confirm.
         read: Option<ReadContext>,
     },
-    /// A follower heard its leader.
+    /// A follower's reply to a heartbeat.
     HeartbeatAnswer {
-        /// What the follower knows to be committed.
+        /// The follower's commit index.
         commit: u64,
-        /// The read that is confirmed.
+        /// The read that this reply confirms.
         read: Option<ReadContext>,
     },
-    /// A leader wants the receiver to take its place.
+    /// The leader asks the recipient to start an election and take over.
     TimeoutNow,
-    /// A follower wants to read.
+    /// A follower requests a read index.
     ReadRequest {
-        /// Which read.
         read: ReadContext,
     },
-    /// The leader of the request's moment had committed everything up to `idx`.
+    /// The leader's reply to a read request.
     ReadAnswer {
-        /// The index.
+        /// The commit index at the time of the request.
         idx: u64,
-        /// Which read.
         read: ReadContext,
     },
 }
@@ -136,32 +128,32 @@ encoded_enum!(Body, "message of the metadata log" {
     11 => ReadAnswer { idx, read },
 });
 
-/// How serious a candidate is.
+/// The kind of a vote request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Vote {
-    /// It asks whether it would be elected.
+    /// A pre-vote, which tests whether the candidate could win.
     Pre,
-    /// It stands for election.
+    /// A regular election.
     Real,
-    /// It stands for election because the leader asked it to; voters do not wait for that leader's silence.
+    /// An election requested by the leader. Voters do not wait for that leader to time out.
     Transfer,
 }
 
 encoded_enum!(Vote, "vote" { 0 => Pre, 1 => Real, 2 => Transfer });
 
-/// Names one read: no other has the same, at any time.
+/// Uniquely identifies a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadContext {
-    /// Who reads.
+    /// The node that requested the read.
     pub reader: RaftId,
-    /// A number that the reader never uses again, not after a restart either.
+    /// A number that the reader never reuses, even after a restart.
     pub context: u64,
 }
 
 encoded_struct!(ReadContext { reader, context });
 
 impl ReadContext {
-    /// As the crate carries it.
+    /// Encodes the context as the opaque bytes that `raft` carries.
     pub(super) fn to_raft(self) -> Vec<u8> {
         let mut bytes = self.reader.0.to_le_bytes().to_vec();
         bytes.extend_from_slice(&self.context.to_le_bytes());
@@ -202,7 +194,8 @@ impl Decode for MetaMessage {
 }
 
 impl MetaMessage {
-    /// What the crate wants sent; `None`: a kind that does not travel.
+    /// Converts an outgoing `raft` message. Returns `None` for message types that are never sent to
+    /// peers.
     pub(super) fn from_raft(mut message: Message) -> Option<Self> {
         let (idx, commit, commit_term) = (message.index, message.commit, message.commit_term);
         let read = ReadContext::from_raft(&message.context);
@@ -259,7 +252,7 @@ impl MetaMessage {
         Some(Self { to, from, term: message.term, body })
     }
 
-    /// What the crate is to be given.
+    /// Converts the message for input to `raft`.
     pub(super) fn into_raft(self) -> Message {
         let mut message = Message::default();
         (message.to, message.from, message.term) = (self.to.0, self.from.0, self.term);

@@ -1,4 +1,5 @@
-//! Committed entries for nodes outside the log: what they apply, and what is kept for those that ask.
+//! Distributes committed entries to observers: nodes that follow the map without being Raft
+//! members.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,57 +11,56 @@ use crate::codec::{Decode, Malformed, encoded_struct};
 use crate::map::Map;
 use crate::map::command::Command;
 
-/// The most committed entries that are kept for observers; who lacks more takes the map.
+/// Maximum number of committed entries kept for observers. An observer that is further behind gets
+/// the whole map.
 pub const HISTORY_ENTRIES_MAX: usize = 4096;
-/// The most bytes of their commands.
+/// Maximum total size of the commands kept for observers, in bytes.
 pub const HISTORY_LEN_MAX: usize = 4 << 20;
 
-/// A committed entry of the log.
+/// A committed log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// Its index.
     pub idx: MapIdx,
-    /// Its term.
     pub term: u64,
-    /// The bytes of its commands, as [`commands`] reads them; empty: it has none.
+    /// The encoded commands, which [`commands`] decodes. Empty if the entry has none.
     pub bytes: Bytes,
 }
 
 encoded_struct!(Committed { idx, term, bytes });
 
-/// The commands of an entry's bytes.
+/// Decodes the commands of an entry.
 ///
 /// # Errors
 ///
-/// [`Malformed`]: they are no list of commands.
+/// [`Malformed`] if `bytes` is not a list of commands.
 pub fn commands(bytes: &[u8]) -> Result<Vec<Command>, Malformed> {
     if bytes.is_empty() { Ok(Vec::new()) } else { Vec::from_bytes(bytes) }
 }
 
-/// What became of a committed entry at an observer.
+/// The result of passing a committed entry to an observer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observed {
-    /// It was the next one; the map is the one after it.
+    /// The entry was next in sequence and has been applied.
     Applied {
-        /// Its commands.
         commands: Vec<Command>,
     },
-    /// The map reflects it already.
+    /// The map already includes the entry.
     Known,
-    /// Entries before it are missing: those after `have`, or a map, are to be asked for.
+    /// Earlier entries are missing. The observer must request the entries after `have`, or a
+    /// snapshot.
     Gap {
-        /// The map's index.
+        /// The index of the observer's map.
         have: MapIdx,
     },
 }
 
-/// Applies a committed entry to an observer's map, when it is the next one. The map is copied first if others share it;
-/// its slots are shared until they change.
+/// Applies a committed entry to an observer's map if it is the next in sequence. A shared map is
+/// cloned first, and the clone shares its unchanged slots.
 ///
 /// # Errors
 ///
-/// [`Malformed`]: the entry's bytes are no commands. The map is unchanged; it falls behind until its node understands
-/// them or takes a map.
+/// [`Malformed`] if the entry's commands cannot be decoded. The map is unchanged and stays behind
+/// until the node can decode the entry or receives a snapshot.
 pub fn observe(map: &mut Arc<Map>, committed: &Committed) -> Result<Observed, Malformed> {
     if committed.idx <= map.idx {
         return Ok(Observed::Known);
@@ -73,16 +73,16 @@ pub fn observe(map: &mut Arc<Map>, committed: &Committed) -> Result<Observed, Ma
     Ok(Observed::Applied { commands })
 }
 
-/// What an observer that has the map at some index lacks.
+/// The updates that bring an observer's map up to date.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Since {
-    /// These entries, in their order; none: nothing.
+    /// The missing entries, in order. Empty if the observer is up to date.
     Entries(Vec<Committed>),
-    /// More than is kept: this map.
+    /// The whole map, because the missing entries are no longer kept.
     Map(Arc<Map>),
 }
 
-/// The last committed entries, up to the map that they lead to.
+/// The most recent committed entries, ending at the current map.
 #[derive(Debug, Default)]
 pub struct History {
     entries: VecDeque<Committed>,
@@ -90,7 +90,7 @@ pub struct History {
 }
 
 impl History {
-    /// Adds the one after the last.
+    /// Appends the next entry and drops the oldest ones beyond the limits.
     pub fn push(&mut self, committed: Committed) {
         self.len += committed.bytes.len();
         self.entries.push_back(committed);
@@ -99,13 +99,13 @@ impl History {
         }
     }
 
-    /// Forgets them: the map came whole.
+    /// Discards all entries, after the map has been replaced by a snapshot.
     pub fn clear(&mut self) {
         self.entries.clear();
         self.len = 0;
     }
 
-    /// What an observer lacks that has the map at `idx`; they lead to `map`.
+    /// Returns the updates needed by an observer whose map is at `idx`. `map` is the current map.
     #[must_use]
     pub fn since(&self, idx: MapIdx, map: &Arc<Map>) -> Since {
         if idx >= map.idx {

@@ -1,4 +1,4 @@
-//! What a call of the log wants done, and where proposals went.
+//! Outputs of the metadata log.
 
 use ringhold_types::id::MapIdx;
 
@@ -8,55 +8,59 @@ use super::message::MetaMessage;
 use super::observers::Committed;
 use crate::map::command::Command;
 
-/// What a call wants done. The caller owns it, does it and clears it; a call only appends.
+/// Actions for the caller to perform. Calls on the log only append to it, and the caller carries
+/// out the actions and clears it.
 #[derive(Debug, Default)]
 pub struct MetaOut {
-    /// Messages that may leave now, in this order.
+    /// Messages to send now, in order.
     pub send: Vec<(RaftId, MetaMessage)>,
-    /// What the disk is to have before [`super::MetaLog::persisted`] is called; `None`: nothing, the call is finished.
+    /// Data to write to disk before calling [`super::MetaLog::persisted`]. `None` if nothing has to
+    /// be written.
     pub persist: Option<Persist>,
-    /// Entries that were committed and applied, in the order of the log.
+    /// Entries that were committed and applied, in log order.
     pub applied: Vec<Applied>,
-    /// Whether the map was replaced whole by a leader's. It happened before `applied`.
+    /// Whether a snapshot from the leader replaced the map. This happened before the entries in
+    /// `applied`.
     pub is_map_replaced: bool,
-    /// Reads that were confirmed.
+    /// Confirmed reads.
     pub reads: Vec<ReadIndex>,
-    /// Who votes and learns from now on, when that changed.
+    /// The new voters and learners, if they changed.
     pub membership: Option<Membership>,
 }
 
-/// Bytes for the disk. The caller writes them as one, fsyncs, and calls [`super::MetaLog::persisted`].
+/// A disk write. The caller writes it as one unit, calls fsync, and then calls
+/// [`super::MetaLog::persisted`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Persist {
-    /// To the end of the file.
+    /// Append the record to the file.
     Append(Saved),
-    /// In place of everything in the file, by another file and a rename: see [`super::disk`].
+    /// Replace the file by writing a new one and renaming it. See [`super::disk`].
     Replace(Saved),
 }
 
-/// An entry that was applied.
+/// An applied log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The entry as observers take it.
+    /// The entry in the form sent to observers.
     pub committed: Committed,
-    /// Its commands.
+    /// The decoded commands.
     pub commands: Vec<Command>,
 }
 
 /// A confirmed read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadIndex {
-    /// What [`super::MetaLog::read_index`] was called with.
+    /// The context passed to [`super::MetaLog::read_index`].
     pub context: u64,
-    /// Whatever was committed before that call is at or below this index; the caller waits until the map reaches it.
+    /// An index that covers everything committed before that call. The caller waits until the map
+    /// reaches it.
     pub idx: MapIdx,
 }
 
-/// Where commands were proposed; they are committed if the entry of this index is committed with this term.
+/// The log position of a proposal. The proposal succeeded if the entry at this index commits with
+/// this term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Proposed {
-    /// The entry's index.
     pub idx: MapIdx,
-    /// Its term.
     pub term: u64,
 }

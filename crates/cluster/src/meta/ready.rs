@@ -1,5 +1,7 @@
-//! From what the crate `raft` has ready to what the caller is to do, in the order that safety needs: a leader's messages;
-//! snapshot, entries and vote to the disk; what depends on them; apply; advance.
+//! Turns each `Ready` of the `raft` crate into actions for the caller.
+//!
+//! Safety requires this order: send the leader's messages; persist the snapshot, entries and vote;
+//! send the messages that depend on them; apply; advance.
 
 use std::sync::Arc;
 
@@ -16,25 +18,25 @@ use super::output::{Applied, MetaOut, Persist, ReadIndex};
 use super::{Durability, MetaLog};
 use crate::testing::mutants::{Rule, without};
 
-/// The file is written anew after so many bytes were appended to it.
+/// Number of appended bytes after which the log file is rewritten.
 const FILE_APPENDED_LEN_MAX: usize = 8 << 20;
 
-/// What waits for the disk.
+/// A `Ready` that is waiting for its disk write.
 #[derive(Debug)]
 pub(super) struct Pending {
     ready: Ready,
-    /// Messages that depend on the records.
+    /// Messages to send once the write is durable.
     held: Vec<Message>,
     hard: (u64, u64, u64),
 }
 
 impl MetaLog {
-    /// Hands out what is there to do. Every call that takes an input does it by itself; it is to be called once after
-    /// [`MetaLog::found`], [`MetaLog::join`] and [`MetaLog::recover`].
+    /// Appends all pending actions to `out`. Every method that takes an input calls this itself.
+    /// Call it directly once after [`MetaLog::found`], [`MetaLog::join`] or [`MetaLog::recover`].
     ///
     /// # Panics
     ///
-    /// While records are being written.
+    /// If records are being written.
     pub fn ready(&mut self, out: &mut MetaOut) {
         self.assert_idle();
         if without(Rule::CommitQuorum) || without(Rule::CommitOfTerm) {
@@ -46,8 +48,8 @@ impl MetaLog {
             let mut held = ready.take_persisted_messages();
             let hard = self.hard();
             if self.durability == Durability::Disk && ready.must_sync() {
-                // A single voter leads in the very step that makes its term: no message names a term that a crash
-                // would forget.
+                // A sole voter becomes leader in the same step that starts its term. Hold its
+                // messages too, so that none carries a term that a crash could lose.
                 if (hard.0, hard.1) != (self.persisted_hard.0, self.persisted_hard.1) {
                     held.append(&mut at_once);
                 }
@@ -63,11 +65,12 @@ impl MetaLog {
         self.draw_timeout();
     }
 
-    /// The disk has what [`MetaOut::persist`] said. What depends on it is handed out, and perhaps more to write.
+    /// Reports that the write in [`MetaOut::persist`] is durable. Appends the actions that depended
+    /// on it, which may include another write.
     ///
     /// # Panics
     ///
-    /// When nothing was being written.
+    /// If no write was pending.
     pub fn persisted(&mut self, out: &mut MetaOut) {
         let Pending { ready, held, hard } = self.pending.take().expect("something was written");
         self.persisted_hard = hard;
@@ -76,7 +79,8 @@ impl MetaLog {
         self.ready(out);
     }
 
-    /// What no leader may do: takes for committed what it has itself, or what an earlier leader proposed and a majority has.
+    /// Deliberate bug for mutation testing: commits entries that only the leader has, or commits an
+    /// earlier term's entries by counting replicas.
     #[cold]
     fn commit_too_early(&mut self) {
         if self.is_leader() {
@@ -92,7 +96,8 @@ impl MetaLog {
         (hard.term, hard.vote, hard.commit)
     }
 
-    /// The records of a ready. A commit index that alone has changed waits for the next ones.
+    /// Builds the disk write for `ready`. A change to the commit index alone is not written until
+    /// the next record.
     fn persist(&mut self, ready: &Ready) -> Persist {
         let entries: Vec<LogEntry> = ready.entries().iter().map(LogEntry::from_raft).collect();
         let mut hard = Hard::from_raft(&self.raw.raft.hard_state());
@@ -118,7 +123,8 @@ impl MetaLog {
         Persist::Replace(Saved { map: self.store().saved(), entries, hard })
     }
 
-    /// A ready whose records are kept: takes it into the log, applies, advances.
+    /// Completes a durable `Ready`: stores its entries, applies the committed ones, and advances
+    /// `raft`.
     fn finish(&mut self, mut ready: Ready, out: &mut MetaOut) {
         if !ready.snapshot().is_empty() {
             let saved = SavedMap::from_raft(ready.snapshot().clone());
@@ -164,7 +170,7 @@ impl MetaLog {
     }
 
     fn change_members(&mut self, changes: &[Change], out: &mut MetaOut) {
-        // A change that cannot be made is none, on every node alike.
+        // Every node skips an invalid change in the same way.
         if !self.membership().has_room_for(changes) {
             return;
         }
@@ -173,8 +179,9 @@ impl MetaLog {
         let membership = Membership::from_raft(&state);
         self.raw.mut_store().membership.clone_from(&membership);
         if !membership.is_voter(self.raft_id) && self.raw.raft.state == StateRole::Leader {
-            // An earlier leader's change took the vote from this one. The crate would go on leading, beside the one
-            // whom the members elect, and takes the record of its own progress for granted.
+            // An earlier leader's change removed this node's vote, so step down. `raft` would
+            // otherwise keep leading alongside the newly elected leader, and it assumes that its
+            // own progress record still exists.
             let term = self.raw.raft.term;
             self.raw.raft.become_follower(term, raft::INVALID_ID);
             self.raw.raft.msgs.clear();
@@ -183,7 +190,7 @@ impl MetaLog {
     }
 }
 
-/// Hands messages out; kinds that do not travel are dropped.
+/// Appends messages to `out`, dropping the types that are never sent to peers.
 fn send(messages: Vec<Message>, out: &mut MetaOut) {
     let messages = messages.into_iter().filter_map(MetaMessage::from_raft);
     out.send.extend(messages.map(|message| (message.to, message)));

@@ -1,4 +1,4 @@
-//! What a node asks of the log: commands, members, leadership, reads.
+//! Local requests to the log: proposals, membership changes, leadership changes and reads.
 
 use ringhold_types::id::MapIdx;
 
@@ -11,15 +11,15 @@ use super::{ENTRY_LEN_MAX, MetaLog};
 use crate::map::command::Command;
 
 impl MetaLog {
-    /// Proposes commands as one entry.
+    /// Proposes `commands` as one log entry.
     ///
     /// # Errors
     ///
-    /// [`ProposeError`]: nothing was proposed.
+    /// [`ProposeError`] if the proposal is rejected. Nothing is appended.
     ///
     /// # Panics
     ///
-    /// While records are being written.
+    /// If records are being written.
     pub fn propose(
         &mut self,
         commands: &[Command],
@@ -40,16 +40,16 @@ impl MetaLog {
         Ok(proposed)
     }
 
-    /// Proposes one change of who votes and learns; more than one step is made joint, and leaves the joint configuration
-    /// by itself. Its effect is seen in [`MetaOut::membership`].
+    /// Proposes a membership change. A change with several steps uses a joint configuration, which
+    /// is left automatically. The result appears in [`MetaOut::membership`].
     ///
     /// # Errors
     ///
-    /// [`MembershipError`]: nothing was proposed.
+    /// [`MembershipError`] if the change is rejected. Nothing is appended.
     ///
     /// # Panics
     ///
-    /// While records are being written.
+    /// If records are being written.
     pub fn propose_members(
         &mut self,
         changes: &[Change],
@@ -73,16 +73,16 @@ impl MetaLog {
         Ok(proposed)
     }
 
-    /// Hands leadership to another voter, once it has the whole log; proposals are refused meanwhile. Given up after the
-    /// shortest election time-out.
+    /// Transfers leadership to another voter once that voter has the whole log. Proposals are
+    /// rejected in the meantime. The transfer is abandoned after the minimum election timeout.
     ///
     /// # Errors
     ///
-    /// [`TransferError`]: nothing was begun.
+    /// [`TransferError`] if the transfer cannot start.
     ///
     /// # Panics
     ///
-    /// While records are being written.
+    /// If records are being written.
     pub fn transfer(&mut self, to: RaftId, out: &mut MetaOut) -> Result<(), TransferError> {
         self.assert_idle();
         if !self.is_leader() {
@@ -96,12 +96,14 @@ impl MetaLog {
         Ok(())
     }
 
-    /// Stands for election now, if it votes. For a voter whose connection to the leader was refused, after its rank ×
-    /// 20 ms: others grant the vote only when they have missed the leader too.
+    /// Starts an election immediately if this node is a voter.
+    ///
+    /// A voter calls this rank × 20 ms after the leader refused its connection. Other voters grant
+    /// their vote only if they have also lost the leader.
     ///
     /// # Panics
     ///
-    /// While records are being written.
+    /// If records are being written.
     pub fn campaign(&mut self, out: &mut MetaOut) {
         self.assert_idle();
         self.campaign_raw();
@@ -109,20 +111,23 @@ impl MetaLog {
     }
 
     pub(super) fn campaign_raw(&mut self) {
-        // A node that does not vote would elect itself, of nobody.
+        // A non-voter would elect itself with an empty quorum.
         if self.raw.raft.promotable() {
             drop(self.raw.campaign());
         }
     }
 
-    /// Asks the leader for an index that covers everything committed before this call; the answer is a
-    /// [`MetaOut::reads`] of this or a later call. There is none without a leader that is established, when a message is
-    /// lost, or when [`super::check::READS_MAX`] wait: the caller repeats with another context. A context is never used twice by
-    /// one raft id, not after a restart either: an old answer would be taken for the new one's.
+    /// Requests from the leader an index that covers everything committed before this call. The
+    /// result appears in [`MetaOut::reads`] of this or a later call.
+    ///
+    /// No result arrives if there is no established leader, a message is lost, or
+    /// [`super::check::READS_MAX`] reads are already waiting. The caller then retries with a new
+    /// context. A Raft id must never reuse a context, even after a restart, because a stale reply
+    /// could be mistaken for the new one.
     ///
     /// # Panics
     ///
-    /// While records are being written.
+    /// If records are being written.
     pub fn read_index(&mut self, context: u64, out: &mut MetaOut) {
         self.assert_idle();
         if self.has_room_for_read() {

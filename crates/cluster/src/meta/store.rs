@@ -1,7 +1,8 @@
-//! The log in memory, as the crate `raft` reads it: entries that are persisted, and the map that they led to.
+//! In-memory log storage for the `raft` crate: the persisted entries and the map that results from
+//! them.
 //!
-//! Invariants: entries are contiguous from the one after `base`; `base` ≤ the map's index ≤ the last index; whatever is
-//! not applied is kept; of what is applied, a tail for slow followers.
+//! Invariants: entries are contiguous from `base` + 1; `base` ≤ the map's index ≤ the last index;
+//! all unapplied entries are kept. The newest applied entries are also kept, for slow followers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,17 +15,18 @@ use super::membership::Membership;
 use crate::codec::Encode;
 use crate::map::Map;
 
-/// With more entries than this the applied ones are cut down to [`TAIL_ENTRIES`].
+/// Number of entries above which the log is compacted to [`TAIL_ENTRIES`].
 pub const LOG_ENTRIES_MAX: usize = 8192;
-/// With more bytes than this the applied ones are cut down to [`TAIL_LEN`].
+/// Size in bytes above which the log is compacted to [`TAIL_LEN`].
 pub const LOG_LEN_MAX: usize = 8 << 20;
-/// Applied entries that are kept for slow followers; who lacks more is sent the map.
+/// Number of entries that compaction keeps for slow followers. A follower that is further behind
+/// gets a snapshot.
 pub const TAIL_ENTRIES: usize = 2048;
-/// Their bytes.
+/// Number of bytes that compaction keeps for slow followers.
 pub const TAIL_LEN: usize = 2 << 20;
-/// The most entries that are handed to the crate at a time; it asks again.
+/// Maximum number of entries returned to `raft` per call. It calls again for the rest.
 const READ_ENTRIES_MAX: usize = 4096;
-/// What an entry takes beside its data, about.
+/// Approximate memory overhead per entry, in bytes.
 const ENTRY_OVERHEAD: usize = 64;
 
 const _: () = assert!(TAIL_ENTRIES < LOG_ENTRIES_MAX, "a cut frees something");
@@ -32,19 +34,19 @@ const _: () = assert!(TAIL_LEN < LOG_LEN_MAX, "a cut frees something");
 
 #[derive(Debug)]
 pub(super) struct Store {
-    /// The index and term before the first entry.
+    /// Index and term that precede the first entry.
     base: (u64, u64),
     entries: VecDeque<Entry>,
-    /// Data of the entries and [`ENTRY_OVERHEAD`] each.
+    /// Total size of the entries in bytes, including [`ENTRY_OVERHEAD`] for each.
     len: usize,
     pub(super) hard: HardState,
-    /// As of the map's index.
+    /// Membership as of the map's index.
     pub(super) membership: Membership,
     pub(super) map: Arc<Map>,
 }
 
 impl Store {
-    /// A store without a log; that of a joiner.
+    /// Creates the empty store of a joining node.
     pub(super) fn empty() -> Self {
         Self {
             base: (0, 0),
@@ -56,7 +58,7 @@ impl Store {
         }
     }
 
-    /// Starts anew from a saved map, which `map` is.
+    /// Replaces the log with snapshot `saved`, whose decoded form is `map`.
     pub(super) fn install(&mut self, saved: &SavedMap, map: Arc<Map>) {
         assert_eq!(map.idx.0, saved.idx, "a saved map is the map at its index");
         self.base = (saved.idx, saved.term);
@@ -83,12 +85,12 @@ impl Store {
         self.entries.back().map_or(self.base.0, |entry| entry.index)
     }
 
-    /// The index before the first entry.
+    /// Returns the index that precedes the first entry.
     pub(super) fn base(&self) -> u64 {
         self.base.0
     }
 
-    /// Drops applied entries when there are too many.
+    /// Drops the oldest applied entries if the log exceeds its limits.
     pub(super) fn compact(&mut self) {
         if self.entries.len() <= LOG_ENTRIES_MAX && self.len <= LOG_LEN_MAX {
             return;
@@ -104,7 +106,7 @@ impl Store {
         }
     }
 
-    /// The map with its place in the log; `None`: nothing is known yet.
+    /// Returns a snapshot of the current map, or `None` if there is no map yet.
     pub(super) fn saved(&self) -> Option<SavedMap> {
         let idx = self.map.idx.0;
         let term = self.term(idx).ok().filter(|_| idx > 0)?;
@@ -112,7 +114,7 @@ impl Store {
         Some(SavedMap { idx, term, membership: self.membership.clone(), map })
     }
 
-    /// The entries that are not applied.
+    /// Returns the entries that have not been applied.
     pub(super) fn unapplied(&self) -> impl Iterator<Item = LogEntry> + '_ {
         self.entries.iter().filter(|entry| entry.index > self.map.idx.0).map(LogEntry::from_raft)
     }
@@ -157,7 +159,8 @@ impl Storage for Store {
             return Err(Error::Store(StorageError::Unavailable));
         }
         let len_max: Option<u64> = len_max.into();
-        // Without a bound of bytes the crate wants all of them (what is committed and not applied yet).
+        // Without a size limit, `raft` expects every entry. It uses this to read the committed but
+        // unapplied ones.
         let count_max = if len_max.is_some() { READ_ENTRIES_MAX } else { usize::MAX };
         let wanted = (low..high).map_while(|idx| self.at(idx)).take(count_max);
         let mut entries: Vec<Entry> = wanted.cloned().collect();

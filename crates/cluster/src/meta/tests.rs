@@ -1,4 +1,4 @@
-//! Tests of the metadata log: scenarios, rules of messages, files, and many random runs.
+//! Tests of the metadata log: scenarios, message validation, the file format, and randomized runs.
 
 mod bytes;
 mod disk;

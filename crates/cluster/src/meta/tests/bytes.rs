@@ -1,10 +1,10 @@
-//! Bytes of messages and files: whatever they are, a node reads them or not, and goes on.
+//! Checks that no message or file content makes a node panic.
 
 use ringhold_types::prng::Prng;
 
 use crate::meta::fuzzing::{exercise, exercise_file};
 
-/// Random bytes with a bias: small numbers are indices, terms and kinds.
+/// Returns random bytes biased toward small values, which are plausible indices, terms and tags.
 fn random_bytes(prng: &mut Prng) -> Vec<u8> {
     let len = 8 + prng.below(400);
     let mut bytes = Vec::new();
@@ -33,7 +33,8 @@ fn no_bytes_of_a_peer_make_a_node_panic() {
 fn no_bytes_of_a_file_make_a_node_panic() {
     let mut prng = Prng::new(2);
     let mut bytes = vec![2];
-    // A commit, an entry, another entry that replaces it, and a record that does not fit.
+    // Three valid records: a commit, an entry, and an entry that replaces it. An inconsistent one
+    // is added below.
     for record in [&[0, 0, 2, 1, 1][..], &[0, 1, 2, 2, 0, 2, 1, 1], &[0, 1, 2, 3, 0, 3, 1, 2]] {
         bytes.extend_from_slice(&[u8::try_from(record.len()).unwrap_or(0), 0]);
         bytes.extend_from_slice(record);

@@ -1,4 +1,4 @@
-//! Files: what a crash leaves is used, what only damage leaves is refused.
+//! Tests of log file recovery: a file left by a crash is accepted, and a corrupt file is rejected.
 
 use super::world::{CLUSTER, command, file_of, founded_map, header};
 use crate::codec::Encode;
@@ -37,7 +37,7 @@ fn more(entries: &[(u64, u64)], hard: Hard) -> Saved {
     Saved { map: None, entries, hard }
 }
 
-/// A file of these records, and where each ends.
+/// Returns a file with these records appended, and the offset at which each record ends.
 fn with(records: &[Saved]) -> (Vec<u8>, Vec<usize>) {
     let mut bytes = file_of(&first());
     let mut ends = vec![bytes.len()];
@@ -109,7 +109,7 @@ fn every_flipped_bit_of_the_head_is_refused() {
 
 #[test]
 fn cut_below_the_commit_is_refused() {
-    // The last record's entries are lost with it, though an earlier one says that they are committed: not by a crash.
+    // The commit index is beyond the last entry, which a crash alone cannot cause.
     let records = [more(&[(3, 2)], hard(2, 3)), more(&[], hard(2, 4))];
     assert_eq!(fault(&with(&records).0), Fault::CommitLost { last: 3, commit: 4 });
     let message = recover(&with(&records).0, ANY).expect_err("it is refused").to_string();
@@ -208,7 +208,7 @@ fn file_stays_bounded_under_many_entries() {
     let (mut out, mut bytes) = (MetaOut::default(), Vec::new());
     let (mut len_max, mut replaced) = (0, 0);
     log.ready(&mut out);
-    // A name that is too long changes nothing, but it is in the log.
+    // The overlong name makes the command a no-op, but it still takes space in the log.
     let record = crate::map::NamespaceRecord {
         name: "x".repeat(100_000).into(),
         ack: crate::map::AckMode::Strict,
