@@ -86,7 +86,7 @@ impl Decode for Entries {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         let count = reader.count()?;
         if count > ENTRIES_MAX {
-            return Err(Malformed::OutOfRange { what: "number of entries" });
+            return Err(Malformed::OutOfRange { what: "entry count" });
         }
         let (mut entries, mut len) = (Vec::with_capacity(count), 0usize);
         for _ in 0..count {
@@ -94,7 +94,7 @@ impl Decode for Entries {
             entry.payload.check_len()?;
             len = len.saturating_add(entry.payload.len());
             if len > ENTRIES_LEN_MAX {
-                return Err(Malformed::OutOfRange { what: "length of entries" });
+                return Err(Malformed::OutOfRange { what: "total entry length" });
             }
             entries.push(entry);
         }
@@ -118,7 +118,7 @@ impl Payload {
             Self::Commands { bytes } => (1..=ENTRY_LEN_MAX).contains(&bytes.len()),
             Self::Membership { changes } => Change::are_plausible(changes),
         };
-        if is_valid { Ok(()) } else { Err(Malformed::OutOfRange { what: "length of an entry" }) }
+        if is_valid { Ok(()) } else { Err(Malformed::OutOfRange { what: "entry length" }) }
     }
 
     /// Returns the encoded commands, which are empty for other payloads.
@@ -149,7 +149,7 @@ pub(super) fn change_to_raft(changes: &[Change]) -> ConfChangeV2 {
 
 fn changes_from_raft(bytes: &[u8]) -> Vec<Change> {
     let mut change = ConfChangeV2::default();
-    change.merge_from_bytes(bytes).expect("a membership change in the log was encoded here");
+    change.merge_from_bytes(bytes).expect("membership changes in the log were encoded by this module");
     let changes = change.get_changes().iter().map(|single| {
         let id = RaftId(single.node_id);
         match single.get_change_type() {
@@ -182,7 +182,7 @@ impl LogEntry {
             Payload::Membership { changes } => {
                 entry.set_entry_type(EntryType::EntryConfChangeV2);
                 let bytes = change_to_raft(&changes).write_to_bytes();
-                entry.data = bytes.expect("a membership change has bytes").into();
+                entry.data = bytes.expect("a membership change can be encoded").into();
             }
         }
         entry

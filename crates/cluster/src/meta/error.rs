@@ -26,10 +26,10 @@ pub enum ProposeError {
 impl fmt::Display for ProposeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(leader) } => write!(f, "{leader} leads"),
-            Self::NotLeader { leader: None } => f.write_str("nobody leads"),
-            Self::TooLong { len, max } => write!(f, "{len} bytes of commands, at most {max}"),
-            Self::Busy => f.write_str("too much is not committed yet; try again"),
+            Self::NotLeader { leader: Some(leader) } => write!(f, "not the metadata leader (the leader is {leader})"),
+            Self::NotLeader { leader: None } => f.write_str("no metadata leader is known"),
+            Self::TooLong { len, max } => write!(f, "commands take {len} bytes, more than the entry limit of {max}"),
+            Self::Busy => f.write_str("too many uncommitted entries, or a leadership transfer is in progress; try again"),
         }
     }
 }
@@ -53,9 +53,9 @@ pub enum TransferError {
 impl fmt::Display for TransferError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(leader) } => write!(f, "{leader} leads"),
-            Self::NotLeader { leader: None } => f.write_str("nobody leads"),
-            Self::NotVoter { id } => write!(f, "{id} is no other voter"),
+            Self::NotLeader { leader: Some(leader) } => write!(f, "not the metadata leader (the leader is {leader})"),
+            Self::NotLeader { leader: None } => f.write_str("no metadata leader is known"),
+            Self::NotVoter { id } => write!(f, "cannot transfer leadership to {id}: it is this node or is not a voter"),
         }
     }
 }
@@ -99,15 +99,15 @@ pub enum MembershipError {
 impl fmt::Display for MembershipError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(leader) } => write!(f, "{leader} leads"),
-            Self::NotLeader { leader: None } => f.write_str("nobody leads"),
-            Self::Busy => f.write_str("an earlier change is not finished; try again"),
-            Self::Implausible => f.write_str("no changes, too many, or two about one member"),
-            Self::NotLearner { id } => write!(f, "{id} is no learner"),
-            Self::AlreadyMember { id } => write!(f, "{id} is a learner already"),
-            Self::NotMember { id } => write!(f, "{id} is no member"),
-            Self::Leader => f.write_str("the leader cannot leave before it transferred leadership"),
-            Self::TooMany { max } => write!(f, "more than {max} members"),
+            Self::NotLeader { leader: Some(leader) } => write!(f, "not the metadata leader (the leader is {leader})"),
+            Self::NotLeader { leader: None } => f.write_str("no metadata leader is known"),
+            Self::Busy => f.write_str("an earlier membership or leadership change is in progress; try again"),
+            Self::Implausible => f.write_str("the membership change is empty, too long, or names a member twice"),
+            Self::NotLearner { id } => write!(f, "{id} is not a learner"),
+            Self::AlreadyMember { id } => write!(f, "{id} is already a learner"),
+            Self::NotMember { id } => write!(f, "{id} is not a voter or learner"),
+            Self::Leader => f.write_str("the leader must transfer leadership before it leaves"),
+            Self::TooMany { max } => write!(f, "too many voters and learners (the limit is {max})"),
         }
     }
 }

@@ -170,7 +170,7 @@ fn map() -> Map {
         slots: SLOTS,
     };
     let announced = Announcement::of(1, ME.0, "a:1");
-    Map::founded(founding, NodeName::new("a").expect("a name"), announced)
+    Map::founded(founding, NodeName::new("a").expect("valid name"), announced)
 }
 
 /// Creates the node under test, as a bootstrapped leader, a joining node, or one of three voters.
@@ -187,7 +187,7 @@ fn node(kind: u8) -> MetaLog {
             let saved = disk::Saved { map: Some(map), entries: Vec::new(), hard };
             let header = disk::Header { raft_id: ME, cluster: ClusterId(1), nonce: 1 };
             let recovered = disk::recover(&disk::file(&header, &saved), Expected::default());
-            let mut log = MetaLog::recover(1, &recovered.expect("a good file"));
+            let mut log = MetaLog::recover(1, &recovered.expect("valid file"));
             log.durability = durability;
             log
         }
@@ -202,8 +202,8 @@ fn write(log: &mut MetaLog, out: &mut MetaOut, file: &mut Vec<u8>) {
             Persist::Append(saved) => disk::append(&saved, file),
             Persist::Replace(saved) => *file = disk::file(&header, &saved),
         }
-        let recovered = disk::recover(file, Expected::default()).expect("what is written is read");
-        assert_eq!(recovered.len, file.len(), "all of it");
+        let recovered = disk::recover(file, Expected::default()).expect("a written file can be recovered");
+        assert_eq!(recovered.len, file.len(), "the whole file is valid");
         log.persisted(out);
     }
 }
@@ -251,7 +251,7 @@ pub fn exercise(data: &[u8]) -> usize {
                 let (bytes, rest) = wishes.0.split_at(len);
                 wishes.0 = rest;
                 if let Ok(message) = MetaMessage::from_bytes(bytes) {
-                    assert_eq!(message.to_bytes(), bytes, "one value, one encoding");
+                    assert_eq!(message.to_bytes(), bytes, "the encoding is canonical");
                     stepped += usize::from(log.step(message.from, message, &mut out).is_ok());
                 }
             }
@@ -308,10 +308,10 @@ pub fn exercise_file(data: &[u8]) -> bool {
         disk::frame(&Raw(payload), &mut file);
     }
     let Ok(recovered) = disk::recover(&file, Expected::default()) else { return false };
-    assert!(recovered.len <= file.len(), "what counts is in the file");
+    assert!(recovered.len <= file.len(), "the valid prefix lies within the file");
     let again = disk::file(&recovered.header, &recovered.saved);
-    let again = disk::recover(&again, Expected::default()).expect("what was read is written");
-    assert_eq!(again.saved, recovered.saved, "one file, one state");
+    let again = disk::recover(&again, Expected::default()).expect("a rewritten file can be recovered");
+    assert_eq!(again.saved, recovered.saved, "rewriting a file preserves its state");
     let mut log = MetaLog::recover(1, &recovered);
     let (mut out, mut file) = (MetaOut::default(), Vec::new());
     log.ready(&mut out);

@@ -114,7 +114,7 @@ pub enum Body {
     },
 }
 
-encoded_enum!(Body, "message of the metadata log" {
+encoded_enum!(Body, "Raft message" {
     1 => Append { idx, log_term, commit, entries },
     2 => Appended { idx, commit },
     3 => Refused { idx, hint, hint_term, commit },
@@ -182,7 +182,7 @@ impl Encode for MetaMessage {
 impl Decode for MetaMessage {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         if reader.len() > MESSAGE_LEN_MAX {
-            return Err(Malformed::OutOfRange { what: "length of a message" });
+            return Err(Malformed::OutOfRange { what: "message length" });
         }
         Ok(Self {
             to: Decode::decode(reader)?,

@@ -121,9 +121,9 @@ impl History {
 
     pub(super) fn check_invariants(&self, map: &Map) {
         let len: usize = self.entries.iter().map(|entry| entry.bytes.len()).sum();
-        assert_eq!(len, self.len, "bytes are counted");
+        assert_eq!(len, self.len, "the byte count must match the entries");
         let idxs: Vec<u64> = self.entries.iter().map(|entry| entry.idx.0).collect();
-        assert!(idxs.windows(2).all(|pair| pair[0] + 1 == pair[1]), "history has no holes");
-        assert!(idxs.last().is_none_or(|&last| last == map.idx.0), "history ends at the map");
+        assert!(idxs.windows(2).all(|pair| pair[0] + 1 == pair[1]), "the history must have no gaps");
+        assert!(idxs.last().is_none_or(|&last| last == map.idx.0), "the history must end at the map's index");
     }
 }

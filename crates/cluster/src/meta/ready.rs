@@ -72,7 +72,7 @@ impl MetaLog {
     ///
     /// If no write was pending.
     pub fn persisted(&mut self, out: &mut MetaOut) {
-        let Pending { ready, held, hard } = self.pending.take().expect("something was written");
+        let Pending { ready, held, hard } = self.pending.take().expect("a write is pending");
         self.persisted_hard = hard;
         send(held, out);
         self.finish(ready, out);
@@ -128,7 +128,7 @@ impl MetaLog {
     fn finish(&mut self, mut ready: Ready, out: &mut MetaOut) {
         if !ready.snapshot().is_empty() {
             let saved = SavedMap::from_raft(ready.snapshot().clone());
-            let map = self.received.take().expect("a snapshot is of the message that was stepped");
+            let map = self.received.take().expect("the snapshot came from the message just stepped");
             self.raw.mut_store().install(&saved, map);
             self.history.clear();
             out.is_map_replaced = true;
@@ -157,7 +157,7 @@ impl MetaLog {
         for entry in entries {
             let LogEntry { idx, term, payload } = LogEntry::from_raft(&entry);
             let bytes = payload.commands();
-            let commands = commands(&bytes).expect("an entry is checked before it is in the log");
+            let commands = commands(&bytes).expect("entries are validated before they are appended");
             let committed = Committed { idx: MapIdx(idx), term, bytes };
             let map = &mut self.raw.mut_store().map;
             Arc::make_mut(map).apply(committed.idx, term, &commands);
@@ -196,4 +196,4 @@ fn send(messages: Vec<Message>, out: &mut MetaOut) {
     out.send.extend(messages.map(|message| (message.to, message)));
 }
 
-const _: () = assert!(RaftId(raft::INVALID_ID).0 == 0, "0 is nobody");
+const _: () = assert!(RaftId(raft::INVALID_ID).0 == 0, "0 must be the invalid Raft id");

@@ -29,8 +29,8 @@ const READ_ENTRIES_MAX: usize = 4096;
 /// Approximate memory overhead per entry, in bytes.
 const ENTRY_OVERHEAD: usize = 64;
 
-const _: () = assert!(TAIL_ENTRIES < LOG_ENTRIES_MAX, "a cut frees something");
-const _: () = assert!(TAIL_LEN < LOG_LEN_MAX, "a cut frees something");
+const _: () = assert!(TAIL_ENTRIES < LOG_ENTRIES_MAX, "compaction must free some entries");
+const _: () = assert!(TAIL_LEN < LOG_LEN_MAX, "compaction must free some bytes");
 
 #[derive(Debug)]
 pub(super) struct Store {
@@ -60,7 +60,7 @@ impl Store {
 
     /// Replaces the log with snapshot `saved`, whose decoded form is `map`.
     pub(super) fn install(&mut self, saved: &SavedMap, map: Arc<Map>) {
-        assert_eq!(map.idx.0, saved.idx, "a saved map is the map at its index");
+        assert_eq!(map.idx.0, saved.idx, "the map's index must match the snapshot's");
         self.base = (saved.idx, saved.term);
         self.entries.clear();
         self.len = 0;
@@ -72,8 +72,8 @@ impl Store {
 
     pub(super) fn append(&mut self, entries: Vec<Entry>) {
         let Some(first) = entries.first().map(|entry| entry.index) else { return };
-        assert!(first > self.map.idx.0, "what is applied stays");
-        assert!(first <= self.last() + 1, "the log has no holes");
+        assert!(first > self.map.idx.0, "applied entries must not be overwritten");
+        assert!(first <= self.last() + 1, "the log must have no gaps");
         while self.last() >= first {
             self.len -= self.entries.pop_back().as_ref().map_or(0, cost);
         }
@@ -127,10 +127,10 @@ impl Store {
 
     pub(super) fn check_invariants(&self) {
         let idxs = self.entries.iter().map(|entry| entry.index);
-        assert!(idxs.eq(self.base.0 + 1..=self.last()), "entries are contiguous");
-        assert!(self.base.0 <= self.map.idx.0, "what is not applied is kept");
-        assert!(self.map.idx.0 <= self.last(), "what is applied was in the log");
-        assert_eq!(self.len, self.entries.iter().map(cost).sum::<usize>(), "bytes are counted");
+        assert!(idxs.eq(self.base.0 + 1..=self.last()), "entries must be contiguous");
+        assert!(self.base.0 <= self.map.idx.0, "unapplied entries must be kept");
+        assert!(self.map.idx.0 <= self.last(), "the applied index must not exceed the last index");
+        assert_eq!(self.len, self.entries.iter().map(cost).sum::<usize>(), "the byte count must match the entries");
     }
 }
 

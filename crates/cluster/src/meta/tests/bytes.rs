@@ -26,7 +26,7 @@ fn no_bytes_of_a_peer_make_a_node_panic() {
     for _ in 0..2_000 {
         stepped += exercise(&random_bytes(&mut prng));
     }
-    assert!(stepped > 500, "messages get past the decoder: {stepped}");
+    assert!(stepped > 500, "too few messages passed validation: {stepped}");
 }
 
 #[test]

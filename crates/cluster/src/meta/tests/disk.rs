@@ -49,14 +49,14 @@ fn with(records: &[Saved]) -> (Vec<u8>, Vec<usize>) {
 }
 
 fn fault(bytes: &[u8]) -> Fault {
-    recover(bytes, ANY).expect_err("it is refused").fault
+    recover(bytes, ANY).expect_err("the file is rejected").fault
 }
 
 #[test]
 fn file_says_what_was_written() {
     let records = [more(&[(3, 2), (4, 2)], hard(2, 2)), more(&[(4, 3), (5, 3)], hard(3, 3))];
     let (bytes, _) = with(&records);
-    let recovered = recover(&bytes, ANY).expect("a good file");
+    let recovered = recover(&bytes, ANY).expect("valid file");
     let entries = vec![entry(2, 2), entry(3, 2), entry(4, 3), entry(5, 3)];
     let saved = Saved { map: Some(saved_map()), entries, hard: hard(3, 3) };
     let map = Some(std::sync::Arc::new(founded_map()));
@@ -72,8 +72,8 @@ fn file_says_what_was_written() {
 fn torn_tail_is_cut_wherever_it_is_torn() {
     let (bytes, ends) = with(&[more(&[(3, 2)], hard(2, 2)), more(&[(4, 2), (5, 2)], hard(2, 3))]);
     for end in ends[0]..bytes.len() {
-        let recovered = recover(&bytes[..end], ANY).expect("a torn tail is cut");
-        let whole = ends.iter().filter(|&&at| at <= end).max().expect("one record is whole");
+        let recovered = recover(&bytes[..end], ANY).expect("a torn tail is ignored");
+        let whole = ends.iter().filter(|&&at| at <= end).max().expect("at least one record is complete");
         assert_eq!(recovered.len, *whole);
     }
     // Blocks that never reached the disk read as zeros.
@@ -89,7 +89,7 @@ fn damage_before_valid_records_is_refused() {
         for bit in 0..8 {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1 << bit;
-            let error = recover(&damaged, ANY).expect_err("it is refused");
+            let error = recover(&damaged, ANY).expect_err("the file is rejected");
             assert_eq!(error, DiskError { offset: ends[0], fault: Fault::Damaged });
         }
     }
@@ -112,7 +112,7 @@ fn cut_below_the_commit_is_refused() {
     // The commit index is beyond the last entry, which a crash alone cannot cause.
     let records = [more(&[(3, 2)], hard(2, 3)), more(&[], hard(2, 4))];
     assert_eq!(fault(&with(&records).0), Fault::CommitLost { last: 3, commit: 4 });
-    let message = recover(&with(&records).0, ANY).expect_err("it is refused").to_string();
+    let message = recover(&with(&records).0, ANY).expect_err("the file is rejected").to_string();
     assert!(message.contains("move it away") && message.contains("at byte"), "{message}");
 }
 
@@ -130,7 +130,7 @@ fn other_files_are_refused_by_name() {
         bytes[MAGIC.len()..][..2].copy_from_slice(&version.to_le_bytes());
         bytes
     };
-    assert_eq!(recover(&of_version(VERSION_MIN), ANY), recover(&bytes, ANY), "it is known still");
+    assert_eq!(recover(&of_version(VERSION_MIN), ANY), recover(&bytes, ANY), "the oldest version is still readable");
     for found in [VERSION_MIN - 1, VERSION + 1] {
         assert_eq!(fault(&of_version(found)), Fault::Version { found });
     }
@@ -140,21 +140,21 @@ fn other_files_are_refused_by_name() {
     let other = Header { cluster: ClusterId(3), ..header(RaftId(1)) };
     assert_eq!(fault(&file(&other, &first())), Fault::Cluster { found: CLUSTER });
     let nobody = Header { raft_id: RaftId(0), ..header(RaftId(1)) };
-    assert_eq!(fault(&file(&nobody, &first())), Fault::Incoherent { what: "0 is no voter" });
+    assert_eq!(fault(&file(&nobody, &first())), Fault::Incoherent { what: "invalid voter id 0" });
 }
 
 #[test]
 fn records_that_do_not_fit_are_refused() {
     let cases = [
-        (first(), "a map in the middle"),
-        (more(&[(4, 2)], hard(2, 1)), "a hole in the log"),
-        (more(&[(3, 1)], hard(2, 1)), "an entry of another term"),
-        (more(&[(3, 3)], hard(2, 1)), "an entry of another term"),
-        (more(&[(1, 2)], hard(2, 1)), "what is committed is replaced"),
-        (more(&[], hard(u64::MAX, 1)), "a term that no election reaches"),
-        (more(&[], hard(1, 1)), "a promise is taken back"),
-        (more(&[], hard(2, 0)), "a promise is taken back"),
-        (more(&[], Hard { vote: RaftId(2), ..hard(2, 1) }), "a promise is taken back"),
+        (first(), "unexpected map after the first record"),
+        (more(&[(4, 2)], hard(2, 1)), "gap in the log"),
+        (more(&[(3, 1)], hard(2, 1)), "an entry has an invalid term"),
+        (more(&[(3, 3)], hard(2, 1)), "an entry has an invalid term"),
+        (more(&[(1, 2)], hard(2, 1)), "a committed entry is overwritten"),
+        (more(&[], hard(u64::MAX, 1)), "term is out of range"),
+        (more(&[], hard(1, 1)), "the term or commit index decreased, or the vote changed"),
+        (more(&[], hard(2, 0)), "the term or commit index decreased, or the vote changed"),
+        (more(&[], Hard { vote: RaftId(2), ..hard(2, 1) }), "the term or commit index decreased, or the vote changed"),
     ];
     for (record, what) in cases {
         assert_eq!(fault(&with(&[record]).0), Fault::Incoherent { what });
@@ -164,17 +164,17 @@ fn records_that_do_not_fit_are_refused() {
         change(&mut saved);
         fault(&file_of(&saved))
     };
-    let what = "entries without a map before them";
+    let what = "log entries without an initial map";
     assert_eq!(bad(|saved| saved.map = None), Fault::Incoherent { what });
-    let what = "no map at the beginning";
+    let what = "invalid initial map";
     let no_map = |saved: &mut Saved| saved.map = Some(SavedMap { idx: 2, ..saved_map() });
     assert_eq!(bad(no_map), Fault::Incoherent { what });
-    let what = "members that cannot be";
+    let what = "invalid membership or term in the initial map";
     let no_members = |saved: &mut Saved| {
         saved.map = Some(SavedMap { membership: Membership::default(), ..saved_map() });
     };
     assert_eq!(bad(no_members), Fault::Incoherent { what });
-    let what = "a map of what is not committed";
+    let what = "the initial map is beyond the commit index";
     assert_eq!(bad(|saved| saved.hard.commit = 0), Fault::Incoherent { what });
     let garbage = |saved: &mut Saved| {
         saved.entries[0].payload = Payload::Commands { bytes: vec![9, 9].into() };
@@ -185,7 +185,7 @@ fn records_that_do_not_fit_are_refused() {
 #[test]
 fn promise_without_a_log_is_kept() {
     let saved = Saved { hard: Hard { term: 7, vote: RaftId(3), commit: 0 }, ..Saved::default() };
-    let recovered = recover(&file_of(&saved), ANY).expect("a joiner's file");
+    let recovered = recover(&file_of(&saved), ANY).expect("a joining node's file is valid");
     let log = MetaLog::recover(1, &recovered);
     assert_eq!((log.term(), log.map().idx.0), (7, 0));
     log.check_invariants();
@@ -230,7 +230,7 @@ fn file_stays_bounded_under_many_entries() {
             log.persisted(&mut out);
         }
         out = MetaOut::default();
-        log.propose(std::slice::from_ref(&command), &mut out).expect("it leads");
+        log.propose(std::slice::from_ref(&command), &mut out).expect("the node is the leader");
     }
     assert!(replaced > 3, "{replaced}");
     assert!(len_max < 10 << 20, "{len_max}");
