@@ -1,7 +1,8 @@
-//! Marks in rare arms of the protocol, so that a simulation can say which of them its seeds have taken.
+//! Coverage marks in rarely taken protocol branches, so that a simulation can report which ones its
+//! seeds reached.
 //!
-//! A mark is to what must be tried what `debug_assert!` is to what must hold: it is there in builds with assertions, and costs
-//! nothing in others. (The idea is that of `CODE_PROBE` in `FoundationDB`.)
+//! Like `debug_assert!`, a mark is active only in builds with debug assertions and costs nothing
+//! otherwise. The idea comes from `CODE_PROBE` in `FoundationDB`.
 
 #[cfg(debug_assertions)]
 mod counts {
@@ -12,12 +13,12 @@ mod counts {
         static COUNTS: RefCell<BTreeMap<&'static str, u64>> = const { RefCell::new(BTreeMap::new()) };
     }
 
-    /// Notes that this arm was taken.
+    /// Records that the named branch was taken.
     pub fn mark(arm: &'static str) {
         COUNTS.with_borrow_mut(|counts| *counts.entry(arm).or_default() += 1);
     }
 
-    /// How often this thread has taken each arm since the last call, by name.
+    /// Returns and resets this thread's hit count for each branch.
     #[must_use]
     pub fn take() -> BTreeMap<&'static str, u64> {
         COUNTS.take()
@@ -27,12 +28,12 @@ mod counts {
 #[cfg(debug_assertions)]
 pub use counts::{mark, take};
 
-/// Notes that this arm was taken.
+/// Does nothing: marks are not recorded without debug assertions.
 #[cfg(not(debug_assertions))]
 #[inline]
 pub const fn mark(_arm: &'static str) {}
 
-/// How often this thread has taken each arm since the last call: without assertions nothing is counted.
+/// Returns an empty map: marks are not recorded without debug assertions.
 #[cfg(not(debug_assertions))]
 #[must_use]
 pub const fn take() -> std::collections::BTreeMap<&'static str, u64> {

@@ -1,20 +1,21 @@
-//! What rules of Raft are there for: leaders that are replaced at the worst moment.
+//! Scripted histories that depend on Raft's safety rules: leaders are replaced at the worst moment.
 
 use super::scenarios::three;
 use super::world::{World, leave, long_commands};
 use crate::meta::Durability;
 use crate::meta::membership::RaftId;
 
-/// Far longer than an election takes, in microseconds.
+/// A timeout far longer than an election, in microseconds.
 const PATIENCE: u64 = 10_000_000;
 
-/// The leader of three, and the others.
+/// Returns the leader and the other voters.
 fn leader_and_others(world: &World) -> (RaftId, Vec<RaftId>) {
     let leader = world.established().expect("a leader");
     (leader, world.hosts.keys().copied().filter(|&id| id != leader).collect())
 }
 
-/// Waits until one of two leads, and cuts it off before the other one has anything of it.
+/// Waits until one of the two nodes is elected, then isolates it before it replicates anything.
+/// Returns the pair, leader first.
 fn is_replaced(world: &mut World, [one, other]: [RaftId; 2]) -> [RaftId; 2] {
     leave(world, [one, other]);
     let leads = |world: &World, id| world.log(id).is_leader();
@@ -30,7 +31,7 @@ fn what_an_earlier_leader_proposed_is_not_committed_by_counting() {
     let mut world = three(5, Durability::Memory);
     let (first, others) = leader_and_others(&world);
     leave(&mut world, [first, first]);
-    // Two entries that do not fit one message, and that nobody else has.
+    // Propose two entries that do not fit in one message and that reach no other node.
     let long = long_commands();
     for _ in 0..2 {
         let proposed = world.with(first, |log, out| log.propose(&long, out));
@@ -38,13 +39,13 @@ fn what_an_earlier_leader_proposed_is_not_committed_by_counting() {
     }
     let idx = world.log(first).last_idx() - 1;
     let [second, third] = is_replaced(&mut world, [others[0], others[1]]);
-    // The first one is back, and gets the older of its entries to a majority.
+    // The first leader returns and replicates its older entry to a majority.
     leave(&mut world, [first, third]);
     let took = world.until(PATIENCE, |world| world.log(third).last_idx() == idx);
     assert!(took.is_some(), "it leads again");
     world.cut.insert((first, third));
     world.run(20_000);
-    // The second has an entry of a later term than that, and so is elected.
+    // The second leader has an entry from a later term, so it wins the election.
     world.crash(first);
     leave(&mut world, [second, third]);
     let took = world.until(PATIENCE, |world| world.established() == Some(second));
@@ -59,7 +60,7 @@ fn who_voted_and_crashed_does_not_vote_again() {
     world.until(PATIENCE, |world| !world.log(old).is_leader()).expect("it hears nobody");
     world.crash(voter);
     world.restart(voter);
-    // It would lead the term that there is a leader of.
+    // The old leader campaigns for a term that already has a leader.
     leave(&mut world, [old, voter]);
     world.campaign_at(world.now + 1_000, old);
     let took = world
@@ -67,7 +68,7 @@ fn who_voted_and_crashed_does_not_vote_again() {
     assert!(took.is_some(), "a later term has a leader");
 }
 
-/// Each of them fails when its rule is taken out.
+/// Checks that each test fails when its rule is disabled.
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_has_its_history() {

@@ -1,5 +1,6 @@
-//! Many clusters under random faults: crashes in the middle of writes, restarts from the disk, links that lose or are cut,
-//! transfers and membership changes. Safety is checked all the time, and that they heal at the end.
+//! Runs many clusters under random faults: crashes during writes, restarts from disk, lossy and cut
+//! links, leadership transfers and membership changes. Checks safety throughout and recovery at the
+//! end.
 
 use super::scenarios::three;
 use super::world::{World, leave, long_commands};
@@ -16,11 +17,11 @@ fn ids(world: &World, is_up: bool) -> Vec<RaftId> {
     world.hosts.keys().copied().filter(|&id| world.is_up(id) == is_up).collect()
 }
 
-/// One fault, or one wish of the operator's.
+/// Injects one random fault or administrative action.
 fn disturb(world: &mut World, down_max: usize) {
     let (up, down) = (ids(world, true), ids(world, false));
     let Some(leader) = world.leader() else {
-        // Nothing but time helps, or somebody who comes back.
+        // Without a leader, only waiting or restarting a node can help.
         if let Some(id) = any(world, &down) {
             world.restart(id);
         }
@@ -60,8 +61,8 @@ fn disturb(world: &mut World, down_max: usize) {
     }
 }
 
-/// The leader crashes and comes back, and all other voters want to lead at one time. It votes for one of them, and may crash
-/// before it hears of the next.
+/// Restarts the leader and makes all other voters campaign at once. The old leader votes for one of
+/// them and may crash again before the next request arrives.
 fn duel(world: &mut World, leader: RaftId) {
     let voters = world.log(leader).membership().voters.clone();
     world.crash(leader);
@@ -77,7 +78,7 @@ fn duel(world: &mut World, leader: RaftId) {
     world.restart(leader);
 }
 
-/// Keeps three voters: a learner takes a voter's place, or a voter becomes a learner and one a voter.
+/// Swaps a voter with a learner, which keeps three voters.
 fn change_members(world: &mut World, leader: RaftId) {
     let membership = world.log(leader).membership().clone();
     let others: Vec<RaftId> =
@@ -109,7 +110,7 @@ fn run(seed: u64) -> World {
             disturb(&mut world, down_max);
         }
         for id in ids(&world, true) {
-            // Followers are asked too, and deposed leaders: they must not do harm.
+            // Also propose on followers and deposed leaders, which must be harmless.
             if world.prng.chance(1, 2) {
                 world.propose(id, number);
             }
@@ -131,8 +132,8 @@ fn run(seed: u64) -> World {
     world
 }
 
-/// One seed: two of three are in touch at a time, until soon after one of them leads. What is proposed is long, so that another
-/// leader has a part of it.
+/// Runs one seed in which only two of three voters are connected at a time, until shortly after one
+/// of them is elected. Proposals are large, so the next leader has only some of them.
 pub(super) fn leaders_change_in_the_middle(seed: u64) {
     let mut world = three(seed, Durability::Memory);
     let all = [1, 2, 3].map(RaftId);
@@ -213,7 +214,7 @@ fn random_faults_break_no_rule_of_raft_4() {
     sweep(450..600);
 }
 
-/// A seed as a run, for [`crate::testing::mutants`].
+/// Runs one seed, for [`crate::testing::mutants`].
 #[cfg(ringhold_mutants)]
 pub(super) fn random_faults(seed: u64) {
     drop(run(seed));

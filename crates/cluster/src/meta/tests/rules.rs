@@ -1,4 +1,5 @@
-//! Each rule of messages: what the crate does without it, and that a node goes on with it.
+//! Tests each message validation rule: how `raft` behaves without the rule, and that a node keeps
+//! working with it.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use crate::meta::{Durability, ENTRY_LEN_MAX, MetaLog};
 
 const FAR: u64 = 1 << 40;
 
-/// Three voters with some entries; the leader and one follower.
+/// Creates three voters with some entries. Returns the world, the leader and one follower.
 fn cluster() -> (World, RaftId, RaftId) {
     let mut world = World::new(4);
     world.found(1, Durability::Memory);
@@ -52,7 +53,7 @@ fn entry(idx: u64, term: u64) -> LogEntry {
     LogEntry { idx, term, payload: Payload::Nothing }
 }
 
-/// What a message does that nobody checks.
+/// Steps a message without validation and returns whether that causes a panic.
 fn unchecked(log: &mut MetaLog, message: Message) -> bool {
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let mut out = MetaOut::default();
@@ -69,14 +70,15 @@ fn unchecked(log: &mut MetaLog, message: Message) -> bool {
     outcome.is_err()
 }
 
-/// A message to a follower from the leader, or back; `term` is the receiver's plus a few.
+/// An invalid message between the leader and a follower. Its term is the receiver's plus
+/// `term_ahead`.
 struct Case {
     what: &'static str,
     to_leader: bool,
     term_ahead: u64,
     body: fn(&MetaLog) -> Body,
     refused: fn(&MetaLog) -> Violation,
-    /// Whether the crate, or what applies its entries, panics without the rule.
+    /// Whether `raft`, or the code that applies entries, panics without the rule.
     panics: bool,
 }
 
@@ -427,14 +429,14 @@ fn stranger_cannot_depose_a_leader() {
     let message = transfer_vote(stranger, follower, world.log(follower).term() + 1);
     let refused = world.with(follower, |log, out| log.step(stranger, message.clone(), out));
     assert_eq!(refused, Some(Err(Violation::NotMember { from: stranger })));
-    // Neither can a node that is known and does not vote: its request is as if it had not come.
+    // An admitted non-voter cannot depose the leader either: its request is dropped.
     world.with(follower, |log, _| log.admit(&[stranger]));
     let term = world.log(follower).term();
     let dropped = world.with(follower, |log, out| log.step(stranger, message.clone(), out));
     assert_eq!(dropped, Some(Ok(())));
     assert_eq!(world.log(follower).term(), term);
     assert_eq!(world.log(leader).term(), term);
-    // Without the rule it does.
+    // Without validation, the request does force a new term.
     let log = world.hosts.get_mut(&follower).and_then(|host| host.log.as_mut());
     assert!(!unchecked(log.expect("it is up"), message.into_raft()));
     assert!(world.log(follower).term() > term);
@@ -444,7 +446,8 @@ fn stranger_cannot_depose_a_leader() {
 fn vote_is_given_to_a_candidate_that_this_log_does_not_know_yet() {
     let (mut world, leader, follower) = cluster();
     let candidate = RaftId(44);
-    // It registered; that it votes is committed among others, and has not come here.
+    // The candidate has registered. Its promotion to voter was committed elsewhere and has not
+    // reached this follower.
     let register = crate::map::command::Command::Register {
         name: crate::map::node::NodeName::new("d").expect("a name"),
         after: ringhold_types::id::Incarnation(0),
@@ -480,7 +483,7 @@ fn joiner_takes_the_messages_of_whom_it_was_told_of() {
     let mut out = MetaOut::default();
     let refused = log.step(leader, message.clone(), &mut out);
     assert_eq!(refused, Err(Violation::NotMember { from: leader }));
-    // Nodes that are gone are told of too, and there may be many.
+    // The admitted list may be long, because it also includes nodes that are gone.
     log.admit(&(10..100).map(RaftId).chain([leader]).collect::<Vec<_>>());
     assert_eq!(log.step(leader, message, &mut out), Ok(()));
     assert_eq!((log.leader(), log.term()), (Some(leader), 3));
@@ -519,7 +522,7 @@ fn kinds_that_do_not_travel_have_no_bytes() {
         MessageType::MsgSnapStatus,
         MessageType::MsgCheckQuorum,
         MessageType::MsgTransferLeader,
-        // A read is one context.
+        // These are invalid without a read context.
         MessageType::MsgReadIndex,
         MessageType::MsgReadIndexResp,
     ];
@@ -533,7 +536,7 @@ fn kinds_that_do_not_travel_have_no_bytes() {
         let what = "message of the metadata log";
         assert_eq!(MetaMessage::from_bytes(&bytes), Err(Malformed::Unknown { what, tag }));
     }
-    // Two of them make the crate panic.
+    // Two of these types make `raft` panic.
     for kind in [MessageType::MsgPropose, MessageType::MsgReadIndex] {
         let (mut world, leader, follower) = cluster();
         let mut message = Message::default();
@@ -564,7 +567,7 @@ fn message_with_too_many_entries_is_not_read() {
 
 #[test]
 fn coherent_members_are_those_that_the_crate_can_be_given() {
-    // All memberships over three ids: each id is in any of the four lists, or in none.
+    // Enumerate all memberships over three ids: each id is in any subset of the four lists.
     let mut coherent = 0;
     for places in 0..1u32 << 12 {
         let list = |which: u32| -> Vec<RaftId> {

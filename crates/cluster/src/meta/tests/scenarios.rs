@@ -1,4 +1,4 @@
-//! What the log does when things go well, and when one thing goes wrong.
+//! Tests of the log in normal operation and under single faults.
 
 use super::world::{CLUSTER, World, command};
 use crate::map::Map;
@@ -90,7 +90,7 @@ fn voter_outside_the_quorum_cannot_lead() {
     assert_eq!(refused, Some(Err(ProposeError::NotLeader { leader: None })));
 }
 
-/// From the death of the leader to an established one, in milliseconds.
+/// Returns the time from the leader's crash until a new leader is established, in milliseconds.
 fn failover(seed: u64, by_rank: bool) -> u64 {
     let mut world = three(seed, Durability::Memory);
     let pause = world.prng.below(100_000);
@@ -136,7 +136,7 @@ fn dead_voter_is_swapped_for_a_learner_in_one_joint_change() {
     world.change_members(&[Change::Remove { id: dead }, Change::AddVoter { id: new }]);
     let leader = world.established().expect("a leader");
     assert!(!world.log(leader).membership().contains(dead));
-    // The newcomer counts: with it and the leader alone things go on.
+    // The new voter counts toward the quorum: it and the leader can commit without the third.
     let third = [1, 2, 3].map(RaftId).into_iter().find(|&id| id != leader && id != dead);
     world.crash(third.expect("a third voter"));
     world.until(5_000_000, |world| world.established().is_some()).expect("a leader");
@@ -233,7 +233,7 @@ fn reads_are_confirmed_at_leader_follower_and_learner() {
     world.until(1_000_000, |world| world.propose(leader, 3)).expect("taken");
     world.run(50_000);
     let committed = world.log(leader).commit_idx();
-    // All use one context: whose it is tells them apart.
+    // All nodes use the same context number, so only the reader id distinguishes the reads.
     for id in [1, 2, 3, 4].map(RaftId) {
         world.with(id, |log, out| log.read_index(1, out));
     }
@@ -312,7 +312,8 @@ fn membership_changes_that_cannot_be_are_refused() {
 
 #[test]
 fn leader_that_an_earlier_leader_removed_steps_down() {
-    // The removal of 2 is in everybody's log and committed by 2 itself, after the leader that proposed it died.
+    // The removal of a voter is in every log. That voter commits it itself, after the leader that
+    // proposed it has crashed.
     let mut elected = 0;
     for seed in 0..20 {
         let mut world = three(seed, Durability::Disk);
@@ -333,7 +334,7 @@ fn leader_that_an_earlier_leader_removed_steps_down() {
         world.run(5_000);
         world.crash(leader);
         world.campaign_at(world.now + 1_000, next);
-        // Entries that follow are acknowledged when it is no member any more.
+        // The later entries are acknowledged after the node has stopped being a member.
         let is_over = |world: &mut World| {
             world.log(next).is_leader() || !world.log(next).membership().contains(next)
         };
@@ -399,7 +400,8 @@ fn lost_snapshot_is_sent_again() {
             .with(leader, |log, out| log.propose_members(&[Change::AddLearner { id }], out))
             .is_some()
     );
-    // Its first answers pass, then everything to it is lost: the map among it.
+    // Let the first exchange through, then drop everything sent to the learner, including the
+    // snapshot.
     world.run(2_000);
     world.cut.insert((leader, id));
     world.run(300_000);
@@ -421,7 +423,7 @@ fn observer_follows_by_entries_and_by_maps() {
     }
     world.pull(id);
     assert_eq!(world.observer.as_ref().map(|map| map.settings.transfer_rate), Some(100));
-    // More than is kept.
+    // Commit more entries than the history keeps.
     for number in 0..(crate::meta::observers::HISTORY_ENTRIES_MAX as u64 + 10) {
         assert!(world.propose(id, number));
     }

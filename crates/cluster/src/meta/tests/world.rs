@@ -1,5 +1,8 @@
-//! A cluster of metadata logs in virtual time: messages with delays and losses, disks that take time and tear, crashes and
-//! restarts, all from one seed; and what must hold of every run (docs/design/replication.md, section 16, S8).
+//! Deterministic simulation of a cluster of metadata logs in virtual time.
+//!
+//! One seed determines message delays and losses, disk latency, torn writes, crashes and restarts.
+//! Every run is checked against Raft's safety properties (docs/design/replication.md, section 16,
+//! S8).
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,9 +24,9 @@ use crate::meta::output::{Applied, MetaOut, Persist};
 use crate::meta::{APPEND_LEN_MAX, Durability, MetaLog};
 
 pub(super) const CLUSTER: ClusterId = ClusterId(0xC1);
-/// A tick, in microseconds.
+/// Duration of a tick, in microseconds.
 const TICK: u64 = 10_000;
-/// Messages that wait for a disk; more are lost.
+/// Maximum number of messages queued during a disk write. Further messages are dropped.
 const INBOX_MAX: usize = 64;
 
 pub(super) fn announcement(raft_id: u64) -> Announcement {
@@ -36,12 +39,12 @@ pub(super) fn founded_map() -> Map {
     Map::founded(founding, NodeName::new("a").expect("a name"), announcement(1))
 }
 
-/// A command that is told from others by its number.
+/// Returns a distinct command for each `number`.
 pub(super) fn command(number: u64) -> Command {
     Command::SetCluster { settings: Settings { transfer_rate: number + 1, ..Settings::STANDARD } }
 }
 
-/// What hardly fits one message.
+/// Returns enough commands to fill three quarters of an append message.
 pub(super) fn long_commands() -> Vec<Command> {
     let command = command(u64::MAX - 1);
     let len = command.to_bytes().len();
@@ -65,9 +68,9 @@ pub(super) struct Host {
     pub(super) log: Option<MetaLog>,
     life: u64,
     durability: Option<Durability>,
-    /// What survives a crash.
+    /// The log file, which survives a crash.
     pub(super) file: Option<Vec<u8>>,
-    /// What is being written.
+    /// The write in progress.
     writing: Option<Persist>,
     inbox: VecDeque<(RaftId, Vec<u8>)>,
     pub(super) reads: Vec<(u64, u64)>,
@@ -82,19 +85,19 @@ pub(super) struct World {
     pub(super) prng: Prng,
     seed: u64,
     pub(super) hosts: BTreeMap<RaftId, Host>,
-    /// Links that lose everything.
+    /// Directed links that drop every message.
     pub(super) cut: BTreeSet<(RaftId, RaftId)>,
-    /// Losses in a thousand.
+    /// Message loss rate, in thousandths.
     pub(super) loss: u64,
-    /// The longest delay of a message and of a disk, in microseconds.
+    /// Maximum message delay and maximum disk latency, in microseconds.
     pub(super) delay_max: u64,
     pub(super) disk_max: u64,
-    /// Of all messages and when they were sent.
+    /// Hash of all messages and their send times.
     pub(super) hash: u64,
     pub(super) committed: BTreeMap<u64, (u64, bytes::Bytes)>,
     leaders: BTreeMap<u64, RaftId>,
     pub(super) refused: Vec<Violation>,
-    /// A node outside the log.
+    /// The map of an observer, which is not a Raft member.
     pub(super) observer: Option<Arc<Map>>,
 }
 
@@ -143,7 +146,7 @@ impl World {
     pub(super) fn join(&mut self, id: u64, durability: Durability) -> RaftId {
         let id = RaftId(id);
         self.begin(id, durability, MetaLog::join(id, self.seed, durability));
-        // As a new map would tell all of them.
+        // Admit all nodes everywhere, as a new map would.
         let ids: Vec<RaftId> = self.hosts.keys().copied().collect();
         self.hosts
             .values_mut()
@@ -152,7 +155,7 @@ impl World {
         id
     }
 
-    /// Does something to a log that is up and waits for no disk.
+    /// Runs `act` on a node's log. Returns `None` if the node is down or waiting for its disk.
     pub(super) fn with<R>(
         &mut self,
         id: RaftId,
@@ -198,7 +201,8 @@ impl World {
         self.check_leader(id);
     }
 
-    /// What a leader has just committed is on a majority of its voters, of both sets while they are joint.
+    /// Checks that a leader's newly committed entry is on a quorum of voters, and on a quorum of
+    /// both sets in a joint configuration.
     fn check_quorum(&self, id: RaftId, commit_before: u64, membership: &Membership) {
         let log = self.log(id);
         let idx = log.commit_idx();
@@ -213,7 +217,7 @@ impl World {
             Host { log: Some(other), .. } => has_it(other),
             Host { file: Some(file), .. } => disk::recover(file, Expected::default())
                 .is_ok_and(|it| has_it(&MetaLog::recover(self.seed, &it))),
-            // Without a disk it may have had it until it crashed.
+            // A crashed in-memory voter may have had the entry before it crashed.
             Host { durability, .. } => *durability == Some(Durability::Memory),
         };
         for voters in [&membership.voters, &membership.outgoing] {
@@ -223,7 +227,7 @@ impl World {
         }
     }
 
-    /// Election safety, and leader completeness when a leader is new.
+    /// Checks election safety, and leader completeness for a new leader.
     fn check_leader(&mut self, id: RaftId) {
         let log = self.log(id);
         if !log.is_leader() {
@@ -252,7 +256,7 @@ impl World {
         self.hosts.get(&id).is_some_and(|host| host.log.is_some())
     }
 
-    /// The leader of the newest term that is up and not cut from everybody.
+    /// Returns the running leader with the highest term.
     pub(super) fn leader(&self) -> Option<RaftId> {
         let up = self.hosts.iter().filter_map(|(&id, host)| Some((id, host.log.as_ref()?)));
         let leaders = up.filter(|(_, log)| log.is_leader());
@@ -268,7 +272,7 @@ impl World {
         proposed.is_some_and(|outcome| outcome.is_ok())
     }
 
-    /// Waits until a leader takes the change, then until it is in force.
+    /// Waits until a leader accepts the change, and then until the change takes effect.
     pub(super) fn change_members(&mut self, changes: &[Change]) {
         let is_done = self.until(10_000_000, |world| {
             let Some(leader) = world.established() else { return false };
@@ -290,7 +294,7 @@ impl World {
         assert!(is_done.is_some(), "the change is made");
     }
 
-    /// Adds hosts as learners one by one, and makes them voters in one joint change.
+    /// Adds hosts as learners one at a time, then promotes them in one joint change.
     pub(super) fn add_voters(&mut self, ids: &[u64], durability: Durability) {
         for &id in ids {
             let id = self.join(id, durability);
@@ -415,7 +419,8 @@ impl World {
         self.now = end;
     }
 
-    /// How long it took until something held, in microseconds.
+    /// Runs until `holds` returns true. Returns the elapsed time in microseconds, or `None` on
+    /// timeout.
     pub(super) fn until(
         &mut self,
         patience: u64,
@@ -431,7 +436,7 @@ impl World {
         None
     }
 
-    /// Lets the observer pull from one host.
+    /// Updates the observer from one host.
     pub(super) fn pull(&mut self, from: RaftId) {
         let Some(log) = self.hosts[&from].log.as_ref().filter(|log| log.map().idx.0 > 0) else {
             return;
@@ -459,7 +464,7 @@ impl World {
         self.hosts.values().filter_map(|host| host.log.as_ref()).collect()
     }
 
-    /// Maps of one index are one map.
+    /// Checks that maps with the same index are equal.
     pub(super) fn check_maps(&self) {
         let mut maps: BTreeMap<MapIdx, &Arc<Map>> = BTreeMap::new();
         for log in self.up() {
@@ -468,7 +473,7 @@ impl World {
         }
     }
 
-    /// The logs' own invariants, log matching, and maps.
+    /// Checks each log's invariants, log matching, and map equality.
     pub(super) fn check(&self) {
         self.check_maps();
         self.check_logs();
@@ -495,12 +500,12 @@ fn check_matching(one: &MetaLog, other: &MetaLog) {
     }
 }
 
-/// A file with one saved state, for tests that need one.
+/// Returns a log file of voter 1 that contains one record.
 pub(super) fn file_of(saved: &Saved) -> Vec<u8> {
     disk::file(&header(RaftId(1)), saved)
 }
 
-/// Cuts all links but those between two.
+/// Cuts every link except those between the two nodes in `pair`.
 pub(super) fn leave(world: &mut World, pair: [RaftId; 2]) {
     let ids: Vec<RaftId> = world.hosts.keys().copied().collect();
     let links = ids.iter().flat_map(|&from| ids.iter().map(move |&to| (from, to)));
