@@ -10,7 +10,7 @@ const PATIENCE: u64 = 10_000_000;
 
 /// Returns the leader and the other voters.
 fn leader_and_others(world: &World) -> (RaftId, Vec<RaftId>) {
-    let leader = world.established().expect("a leader");
+    let leader = world.established().expect("a leader exists");
     (leader, world.hosts.keys().copied().filter(|&id| id != leader).collect())
 }
 
@@ -20,7 +20,7 @@ fn is_replaced(world: &mut World, [one, other]: [RaftId; 2]) -> [RaftId; 2] {
     leave(world, [one, other]);
     let leads = |world: &World, id| world.log(id).is_leader();
     let took = world.until(PATIENCE, |world| leads(world, one) || leads(world, other));
-    assert!(took.is_some(), "two of three elect a leader");
+    assert!(took.is_some(), "two of three voters should elect a leader");
     leave(world, [one, one]);
     if leads(world, one) { [one, other] } else { [other, one] }
 }
@@ -42,14 +42,14 @@ fn what_an_earlier_leader_proposed_is_not_committed_by_counting() {
     // The first leader returns and replicates its older entry to a majority.
     leave(&mut world, [first, third]);
     let took = world.until(PATIENCE, |world| world.log(third).last_idx() == idx);
-    assert!(took.is_some(), "it leads again");
+    assert!(took.is_some(), "the first leader should be elected again");
     world.cut.insert((first, third));
     world.run(20_000);
     // The second leader has an entry from a later term, so it wins the election.
     world.crash(first);
     leave(&mut world, [second, third]);
     let took = world.until(PATIENCE, |world| world.established() == Some(second));
-    assert!(took.is_some(), "it leads, and has everything that was committed");
+    assert!(took.is_some(), "the second leader should be elected, with all committed entries");
 }
 
 #[test]
@@ -57,7 +57,7 @@ fn who_voted_and_crashed_does_not_vote_again() {
     let mut world = three(6, Durability::Disk);
     let (old, others) = leader_and_others(&world);
     let [_, voter] = is_replaced(&mut world, [others[0], others[1]]);
-    world.until(PATIENCE, |world| !world.log(old).is_leader()).expect("it hears nobody");
+    world.until(PATIENCE, |world| !world.log(old).is_leader()).expect("the isolated leader steps down");
     world.crash(voter);
     world.restart(voter);
     // The old leader campaigns for a term that already has a leader.
@@ -65,7 +65,7 @@ fn who_voted_and_crashed_does_not_vote_again() {
     world.campaign_at(world.now + 1_000, old);
     let took = world
         .until(PATIENCE, |world| [old, voter].into_iter().any(|id| world.log(id).is_established()));
-    assert!(took.is_some(), "a later term has a leader");
+    assert!(took.is_some(), "a later term should have a leader");
 }
 
 /// Checks that each test fails when its rule is disabled.

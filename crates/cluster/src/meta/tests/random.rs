@@ -29,7 +29,7 @@ fn disturb(world: &mut World, down_max: usize) {
     };
     match world.prng.below(16) {
         0..=2 if down.len() < down_max => {
-            let id = any(world, &up).expect("somebody is up");
+            let id = any(world, &up).expect("a node is up");
             world.crash(id);
         }
         3 if down.len() < down_max => world.crash(leader),
@@ -49,11 +49,11 @@ fn disturb(world: &mut World, down_max: usize) {
         }
         8 | 9 => world.cut.clear(),
         10 => {
-            let to = any(world, &up).expect("somebody is up");
+            let to = any(world, &up).expect("a node is up");
             world.with(leader, |log, out| log.transfer(to, out));
         }
         11 => {
-            let id = any(world, &up).expect("somebody is up");
+            let id = any(world, &up).expect("a node is up");
             world.with(id, |log, out| log.campaign(out));
         }
         12 if down.len() < down_max => duel(world, leader),
@@ -167,7 +167,7 @@ fn heal(world: &mut World, seed: u64) {
     (world.loss, world.delay_max, world.disk_max) = (0, 500, 1_000);
     ids(world, false).into_iter().for_each(|id| world.restart(id));
     let took = world.until(10_000_000, |world| world.established().is_some());
-    assert!(took.is_some(), "seed {seed}: a leader when the faults are over");
+    assert!(took.is_some(), "seed {seed}: no leader after the faults ended");
     let is_equal = |world: &mut World| {
         let Some(leader) = world.established() else { return false };
         let log = world.log(leader);
@@ -175,14 +175,14 @@ fn heal(world: &mut World, seed: u64) {
         is_done && world.hosts.keys().all(|&id| world.log(id).map().idx == log.map().idx)
     };
     let took = world.until(10_000_000, is_equal);
-    assert!(took.is_some(), "seed {seed}: all have one map when the faults are over: {world:#?}");
-    let leader = world.established().expect("a leader");
+    assert!(took.is_some(), "seed {seed}: maps did not converge after the faults ended: {world:#?}");
+    let leader = world.established().expect("a leader exists");
     let before = world.log(leader).map().idx;
     let is_taken =
         |world: &mut World| world.established().is_some_and(|leader| world.propose(leader, 1));
-    world.until(3_000_000, is_taken).expect("it is taken");
+    world.until(3_000_000, is_taken).expect("the proposal is accepted");
     let took = world.until(3_000_000, |world| world.log(leader).map().idx > before);
-    assert!(took.is_some(), "seed {seed}: things go on");
+    assert!(took.is_some(), "seed {seed}: the log made no progress");
     world.check();
     let refused = &world.refused;
     assert!(refused.iter().all(|one| matches!(one, Violation::NotMember { .. })), "{refused:?}");
@@ -191,7 +191,7 @@ fn heal(world: &mut World, seed: u64) {
 fn sweep(seeds: std::ops::Range<u64>) {
     let committed: usize = seeds.clone().map(|seed| run(seed).committed.len()).sum();
     let count = usize::try_from(seeds.end - seeds.start).unwrap_or(1);
-    assert!(committed > 20 * count, "the runs get things done: {committed} entries");
+    assert!(committed > 20 * count, "too little progress: {committed} entries committed");
 }
 
 #[test]

@@ -23,7 +23,7 @@ fn cluster() -> (World, RaftId, RaftId) {
     let mut world = World::new(4);
     world.found(1, Durability::Memory);
     world.add_voters(&[2, 3], Durability::Memory);
-    let leader = world.established().expect("a leader");
+    let leader = world.established().expect("a leader exists");
     (0..10).for_each(|number| assert!(world.propose(leader, number)));
     world.run(200_000);
     let follower = RaftId(if leader.0 == 2 { 3 } else { 2 });
@@ -45,7 +45,7 @@ fn snapshot(log: &MetaLog, change: impl FnOnce(&mut SavedMap)) -> Body {
 
 fn append(log: &MetaLog, entries: Vec<LogEntry>) -> Body {
     let idx = log.last_idx();
-    let log_term = log.term_at(idx).expect("it has its last entry");
+    let log_term = log.term_at(idx).expect("the last entry is in the log");
     Body::Append { idx, log_term, commit: idx + 1, entries: Entries(entries) }
 }
 
@@ -92,7 +92,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "append with a hole",
+        what: "append with a gap",
         to_leader: false,
         term_ahead: 0,
         body: |log| append(log, vec![entry(log.last_idx() + 5, log.term())]),
@@ -121,7 +121,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "append at the end of all numbers",
+        what: "append at the maximum index",
         to_leader: false,
         term_ahead: 0,
         body: |log| Body::Append {
@@ -150,7 +150,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "entry of garbage",
+        what: "entry with malformed commands",
         to_leader: false,
         term_ahead: 0,
         body: |log| {
@@ -173,7 +173,7 @@ const CASES: &[Case] = &[
         },
         refused: |log| Violation::Entry {
             idx: log.last_idx() + 1,
-            cause: Malformed::OutOfRange { what: "length of an entry" },
+            cause: Malformed::OutOfRange { what: "entry length" },
         },
         panics: true,
     },
@@ -189,7 +189,7 @@ const CASES: &[Case] = &[
         },
         refused: |log| Violation::Entry {
             idx: log.last_idx() + 1,
-            cause: Malformed::OutOfRange { what: "length of an entry" },
+            cause: Malformed::OutOfRange { what: "entry length" },
         },
         panics: false,
     },
@@ -221,7 +221,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "snapshot of a term that is not yet",
+        what: "snapshot from a future term",
         to_leader: false,
         term_ahead: 0,
         body: |log| snapshot(log, |snapshot| snapshot.term += 1),
@@ -229,7 +229,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "snapshot with members that cannot be",
+        what: "snapshot with an invalid membership",
         to_leader: false,
         term_ahead: 0,
         body: |log| {
@@ -258,7 +258,7 @@ const CASES: &[Case] = &[
         panics: true,
     },
     Case {
-        what: "snapshot at the end of all numbers",
+        what: "snapshot at the maximum index",
         to_leader: false,
         term_ahead: 0,
         body: |log| {
@@ -287,7 +287,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "acknowledgement beyond the log",
+        what: "acknowledgment beyond the log",
         to_leader: true,
         term_ahead: 0,
         body: |_| Body::Appended { idx: FAR, commit: 1 },
@@ -295,7 +295,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "refusal with a hint beyond the log",
+        what: "rejection with a hint beyond the log",
         to_leader: true,
         term_ahead: 0,
         body: |log| Body::Refused { idx: log.last_idx(), hint: FAR, hint_term: 1, commit: 1 },
@@ -303,7 +303,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "refusal beyond the log",
+        what: "rejection beyond the log",
         to_leader: true,
         term_ahead: 0,
         body: |_| Body::Refused { idx: FAR, hint: 1, hint_term: 1, commit: 1 },
@@ -311,7 +311,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "answer with a commit beyond the log",
+        what: "heartbeat reply with a commit beyond the log",
         to_leader: true,
         term_ahead: 0,
         body: |_| Body::HeartbeatAnswer { commit: FAR, read: None },
@@ -319,7 +319,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "term at the end of all numbers",
+        what: "maximum term",
         to_leader: false,
         term_ahead: u64::MAX,
         body: |log| Body::VoteRequest {
@@ -341,7 +341,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "request to read with a term",
+        what: "read request with a term",
         to_leader: true,
         term_ahead: 0,
         body: |_| Body::ReadRequest { read: ReadContext { reader: RaftId(2), context: 1 } },
@@ -349,7 +349,7 @@ const CASES: &[Case] = &[
         panics: false,
     },
     Case {
-        what: "answer to somebody else's read",
+        what: "reply to another node's read",
         to_leader: false,
         term_ahead: 0,
         body: |_| Body::ReadAnswer { idx: 1, read: ReadContext { reader: RaftId(77), context: 1 } },
@@ -372,7 +372,7 @@ fn broken_messages_are_refused_and_the_node_goes_on() {
         };
         let (mut world, message, _) = build();
         let log = world.hosts.get_mut(&message.to).and_then(|host| host.log.as_mut());
-        let panicked = unchecked(log.expect("it is up"), message.into_raft());
+        let panicked = unchecked(log.expect("the node is up"), message.into_raft());
         assert_eq!(panicked, case.panics, "{}", case.what);
 
         let (mut world, message, expected) = build();
@@ -380,7 +380,7 @@ fn broken_messages_are_refused_and_the_node_goes_on() {
         let refused = world.with(to, |log, out| log.step(from, message, out));
         assert_eq!(refused, Some(Err(expected)), "{}", case.what);
         assert!(!expected.to_string().is_empty());
-        let leader = world.established().expect("the leader is as it was");
+        let leader = world.established().expect("the cluster still has a leader");
         assert!(world.propose(leader, 500));
         world.run(200_000);
         assert_eq!(world.log(to).map().settings.transfer_rate, 501, "{}", case.what);
@@ -438,7 +438,7 @@ fn stranger_cannot_depose_a_leader() {
     assert_eq!(world.log(leader).term(), term);
     // Without validation, the request does force a new term.
     let log = world.hosts.get_mut(&follower).and_then(|host| host.log.as_mut());
-    assert!(!unchecked(log.expect("it is up"), message.into_raft()));
+    assert!(!unchecked(log.expect("the node is up"), message.into_raft()));
     assert!(world.log(follower).term() > term);
 }
 
@@ -449,7 +449,7 @@ fn vote_is_given_to_a_candidate_that_this_log_does_not_know_yet() {
     // The candidate has registered. Its promotion to voter was committed elsewhere and has not
     // reached this follower.
     let register = crate::map::command::Command::Register {
-        name: crate::map::node::NodeName::new("d").expect("a name"),
+        name: crate::map::node::NodeName::new("d").expect("valid name"),
         after: ringhold_types::id::Incarnation(0),
         announced: Box::new(announcement(44)),
     };
@@ -459,7 +459,7 @@ fn vote_is_given_to_a_candidate_that_this_log_does_not_know_yet() {
     for id in [1, 2, 3].map(RaftId).into_iter().filter(|&id| id != follower) {
         world.crash(id);
     }
-    world.until(2_000_000, |world| world.log(follower).leader().is_none()).expect("it is alone");
+    world.until(2_000_000, |world| world.log(follower).leader().is_none()).expect("the follower loses its leader");
     let term = world.log(follower).term() + 1;
     let (idx, log_term) = (world.log(follower).last_idx() + 1, term - 1);
     let body = Body::VoteRequest { idx, log_term, commit: 0, commit_term: 0, kind: Vote::Real };
@@ -468,7 +468,7 @@ fn vote_is_given_to_a_candidate_that_this_log_does_not_know_yet() {
         let stepped = log.step(candidate, message, out);
         (stepped, out.send.clone())
     });
-    let (stepped, sent) = granted.expect("it is up");
+    let (stepped, sent) = granted.expect("the node is up");
     assert_eq!(stepped, Ok(()));
     let is_granted = |body: &Body| matches!(body, Body::Voted { is_granted: true, .. });
     assert!(sent.iter().any(|(to, message)| *to == candidate && is_granted(&message.body)));
@@ -533,7 +533,7 @@ fn kinds_that_do_not_travel_have_no_bytes() {
     }
     for tag in [0, 12, 255] {
         let bytes = [1, 2, 3, tag, 0, 0, 0, 0];
-        let what = "message of the metadata log";
+        let what = "Raft message";
         assert_eq!(MetaMessage::from_bytes(&bytes), Err(Malformed::Unknown { what, tag }));
     }
     // Two of these types make `raft` panic.
@@ -543,7 +543,7 @@ fn kinds_that_do_not_travel_have_no_bytes() {
         message.set_msg_type(kind);
         (message.from, message.to) = (follower.0, leader.0);
         let log = world.hosts.get_mut(&leader).and_then(|host| host.log.as_mut());
-        assert!(unchecked(log.expect("it is up"), message));
+        assert!(unchecked(log.expect("the node is up"), message));
     }
 }
 
@@ -553,7 +553,7 @@ fn message_with_too_many_entries_is_not_read() {
     let body = |count| Body::Append { idx: 1, log_term: 1, commit: 1, entries: entries(count) };
     let read = |count| Body::from_bytes(&body(count).to_bytes()).map(drop);
     assert_eq!(read(ENTRIES_MAX as u64), Ok(()));
-    let what = "number of entries";
+    let what = "entry count";
     assert_eq!(read(ENTRIES_MAX as u64 + 1), Err(Malformed::OutOfRange { what }));
     let long = |count| {
         let payload = Payload::Commands { bytes: vec![0; ENTRY_LEN_MAX].into() };
@@ -561,7 +561,7 @@ fn message_with_too_many_entries_is_not_read() {
         Entries::from_bytes(&Entries(entries.collect()).to_bytes()).map(drop)
     };
     assert_eq!(long(2), Ok(()));
-    let what = "length of entries";
+    let what = "total entry length";
     assert_eq!(long(3), Err(Malformed::OutOfRange { what }));
 }
 
@@ -596,7 +596,7 @@ fn coherent_members_are_those_that_the_crate_can_be_given() {
             };
             let expected = crate::meta::disk::Expected::default();
             let bytes = super::world::file_of(&saved);
-            let recovered = crate::meta::disk::recover(&bytes, expected).expect("a good file");
+            let recovered = crate::meta::disk::recover(&bytes, expected).expect("valid file");
             let log = MetaLog::recover(1, &recovered);
             assert_eq!(*log.membership(), membership);
         }

@@ -24,7 +24,7 @@ fn single_voter_leads_without_tick_or_message() {
     let mut world = World::new(1);
     let id = world.found(1, Durability::Memory);
     assert!(world.log(id).is_established());
-    assert_eq!(world.log(id).map().idx.0, 2, "its first entry is applied");
+    assert_eq!(world.log(id).map().idx.0, 2, "the leader's first entry is applied");
     assert!(world.propose(id, 41));
     assert_eq!(world.log(id).map().settings.transfer_rate, 42);
     assert_eq!(world.now, 0);
@@ -44,13 +44,13 @@ fn single_voter_with_a_disk_leads_when_the_disk_has_it() {
     assert!(log.is_established() && !log.is_persisting());
     assert_eq!(out.applied.len(), 1);
     assert_eq!(log.propose(&[command(1)], &mut out).map(|at| at.idx.0), Ok(3));
-    assert_eq!(out.applied.len(), 1, "nothing is committed before the disk has it");
+    assert_eq!(out.applied.len(), 1, "nothing is committed before it is durable");
     log.persisted(&mut out);
     assert_eq!(out.applied.len(), 2);
 }
 
 #[test]
-#[should_panic(expected = "nothing is stepped while records are being written")]
+#[should_panic(expected = "the log must not be stepped while records are being written")]
 fn nothing_is_stepped_while_the_disk_writes() {
     let map = super::world::founded_map();
     let mut log = MetaLog::found(RaftId(1), 3, Durability::Disk, map);
@@ -63,7 +63,7 @@ fn nothing_is_stepped_while_the_disk_writes() {
 fn one_voter_becomes_three_through_learners_and_one_joint_change() {
     for durability in [Durability::Memory, Durability::Disk] {
         let mut world = three(5, durability);
-        let leader = world.established().expect("a leader");
+        let leader = world.established().expect("a leader exists");
         assert_eq!(world.log(leader).membership().voters, [1, 2, 3].map(RaftId));
         for number in 0..50 {
             world.until(1_000_000, |world| world.propose(leader, number)).expect("taken");
@@ -81,11 +81,11 @@ fn one_voter_becomes_three_through_learners_and_one_joint_change() {
 #[test]
 fn voter_outside_the_quorum_cannot_lead() {
     let mut world = three(6, Durability::Memory);
-    let leader = world.established().expect("a leader");
+    let leader = world.established().expect("a leader exists");
     let others: Vec<RaftId> = world.hosts.keys().copied().filter(|&id| id != leader).collect();
     others.iter().for_each(|&id| world.crash(id));
     world.run(1_000_000);
-    assert_eq!(world.leader(), None, "a leader without a majority steps down");
+    assert_eq!(world.leader(), None, "a leader without a quorum steps down");
     let refused = world.with(leader, |log, out| log.propose(&[command(1)], out));
     assert_eq!(refused, Some(Err(ProposeError::NotLeader { leader: None })));
 }
@@ -95,7 +95,7 @@ fn failover(seed: u64, by_rank: bool) -> u64 {
     let mut world = three(seed, Durability::Memory);
     let pause = world.prng.below(100_000);
     world.run(1_000_000 + pause);
-    let leader = world.established().expect("a leader");
+    let leader = world.established().expect("a leader exists");
     world.crash(leader);
     if by_rank {
         let survivors: Vec<RaftId> =
@@ -121,26 +121,26 @@ fn vanished_leader_is_replaced_after_election_timeouts() {
     let mut took: Vec<u64> = (0..100).map(|seed| failover(seed, false)).collect();
     took.sort_unstable();
     assert!(took[50] < 600 && took[99] < 3_000, "{took:?}");
-    assert!(took[0] >= 200, "nobody stands while the leader may live: {took:?}");
+    assert!(took[0] >= 200, "no election should start before the timeout: {took:?}");
 }
 
 #[test]
 fn dead_voter_is_swapped_for_a_learner_in_one_joint_change() {
     let mut world = three(8, Durability::Disk);
-    let leader = world.established().expect("a leader");
+    let leader = world.established().expect("a leader exists");
     let dead = [1, 2, 3].map(RaftId).into_iter().find(|&id| id != leader).expect("another");
     world.crash(dead);
     let new = world.join(4, Durability::Disk);
     world.change_members(&[Change::AddLearner { id: new }]);
-    world.until(5_000_000, |world| world.log(new).map().idx.0 > 0).expect("it learns");
+    world.until(5_000_000, |world| world.log(new).map().idx.0 > 0).expect("the learner receives the map");
     world.change_members(&[Change::Remove { id: dead }, Change::AddVoter { id: new }]);
-    let leader = world.established().expect("a leader");
+    let leader = world.established().expect("a leader exists");
     assert!(!world.log(leader).membership().contains(dead));
     // The new voter counts toward the quorum: it and the leader can commit without the third.
     let third = [1, 2, 3].map(RaftId).into_iter().find(|&id| id != leader && id != dead);
     world.crash(third.expect("a third voter"));
-    world.until(5_000_000, |world| world.established().is_some()).expect("a leader");
-    let leader = world.established().expect("a leader");
+    world.until(5_000_000, |world| world.established().is_some()).expect("a leader exists");
+    let leader = world.established().expect("a leader exists");
     let before = world.log(leader).map().idx;
     world.until(5_000_000, |world| world.propose(leader, 77)).expect("taken");
     world.until(5_000_000, |world| world.log(leader).map().idx > before).expect("committed");
@@ -152,15 +152,15 @@ fn voter_comes_back_from_a_file_with_a_torn_tail() {
     let mut torn = 0;
     for seed in 0..20 {
         let mut world = three(seed, Durability::Disk);
-        let leader = world.established().expect("a leader");
+        let leader = world.established().expect("a leader exists");
         let voter = RaftId(if leader.0 == 2 { 3 } else { 2 });
         world.until(1_000_000, |world| world.propose(leader, 5)).expect("taken");
         let is_writing = |world: &mut World| world.log(voter).is_persisting();
-        world.until(1_000_000, is_writing).expect("it writes the entry");
+        world.until(1_000_000, is_writing).expect("the voter starts writing the entry");
         world.crash(voter);
-        let file = world.hosts[&voter].file.as_ref().expect("it has one").clone();
+        let file = world.hosts[&voter].file.as_ref().expect("the voter has a file").clone();
         let expected = disk::Expected { raft_id: Some(voter), cluster: Some(CLUSTER) };
-        let recovered = disk::recover(&file, expected).expect("it can be used");
+        let recovered = disk::recover(&file, expected).expect("the file is recoverable");
         torn += usize::from(recovered.len < file.len());
         world.run(100_000);
         world.restart(voter);
@@ -169,7 +169,7 @@ fn voter_comes_back_from_a_file_with_a_torn_tail() {
         assert_eq!(world.log(voter).map().settings.transfer_rate, 6);
         world.check();
     }
-    assert!(torn > 10, "most crashes tore a record: {torn}");
+    assert!(torn > 10, "most crashes should tear a record: {torn}");
 }
 
 #[test]
@@ -179,8 +179,8 @@ fn vote_is_kept_across_a_restart() {
     for id in [1, 2].map(RaftId) {
         world.crash(id);
     }
-    world.until(2_000_000, |world| world.log(voter).leader().is_none()).expect("it is alone");
-    world.until(1_000_000, |world| !world.log(voter).is_persisting()).expect("it is idle");
+    world.until(2_000_000, |world| world.log(voter).leader().is_none()).expect("the voter loses its leader");
+    world.until(1_000_000, |world| !world.log(voter).is_persisting()).expect("the write finishes");
     let (term, idx) = (world.log(voter).term() + 3, world.log(voter).last_idx() + 1);
     let ask = |world: &mut World, from: RaftId| {
         let kind = Vote::Real;
@@ -191,17 +191,17 @@ fn vote_is_kept_across_a_restart() {
     };
     ask(&mut world, RaftId(1));
     let is_written = |world: &mut World| !world.log(voter).is_persisting();
-    world.until(1_000_000, is_written).expect("the vote is on the disk");
+    world.until(1_000_000, is_written).expect("the vote is durable");
     world.crash(voter);
     world.restart(voter);
     let saved = |world: &mut World| {
-        world.until(1_000_000, is_written).expect("it is written");
+        world.until(1_000_000, is_written).expect("the write finishes");
         world.log(voter).saved().hard
     };
     let hard = saved(&mut world);
     assert_eq!((hard.term, hard.vote), (term, RaftId(1)));
     ask(&mut world, RaftId(2));
-    assert_eq!(saved(&mut world).vote, RaftId(1), "a voter votes once in a term");
+    assert_eq!(saved(&mut world).vote, RaftId(1), "a voter votes once per term");
     ask(&mut world, RaftId(1));
     assert_eq!(saved(&mut world).vote, RaftId(1));
 }
@@ -209,7 +209,7 @@ fn vote_is_kept_across_a_restart() {
 #[test]
 fn leadership_is_transferred_within_milliseconds() {
     let mut world = three(9, Durability::Disk);
-    let leader = world.established().expect("a leader");
+    let leader = world.established().expect("a leader exists");
     let to = [1, 2, 3].map(RaftId).into_iter().find(|&id| id != leader).expect("another");
     let refused = world.with(leader, |log, out| log.transfer(RaftId(9), out));
     assert_eq!(refused, Some(Err(TransferError::NotVoter { id: RaftId(9) })));
@@ -228,8 +228,8 @@ fn reads_are_confirmed_at_leader_follower_and_learner() {
     let mut world = three(10, Durability::Memory);
     let learner = world.join(4, Durability::Memory);
     world.change_members(&[Change::AddLearner { id: learner }]);
-    world.until(5_000_000, |world| world.log(learner).map().idx.0 > 0).expect("it learns");
-    let leader = world.established().expect("a leader");
+    world.until(5_000_000, |world| world.log(learner).map().idx.0 > 0).expect("the learner receives the map");
+    let leader = world.established().expect("a leader exists");
     world.until(1_000_000, |world| world.propose(leader, 3)).expect("taken");
     world.run(50_000);
     let committed = world.log(leader).commit_idx();
@@ -247,7 +247,7 @@ fn reads_are_confirmed_at_leader_follower_and_learner() {
 #[test]
 fn read_without_a_majority_is_not_answered() {
     let mut world = three(11, Durability::Memory);
-    let leader = world.established().expect("a leader");
+    let leader = world.established().expect("a leader exists");
     let others: Vec<RaftId> = world.hosts.keys().copied().filter(|&id| id != leader).collect();
     others.iter().for_each(|&id| world.crash(id));
     world.with(leader, |log, out| log.read_index(7, out));
@@ -265,17 +265,17 @@ fn entry_that_is_too_long_is_refused() {
     };
     let by = crate::map::FOUNDER;
     let long = vec![Command::TakeOver { batch, by }; ENTRY_LEN_MAX / 2048 + 1];
-    let refused = world.with(id, |log, out| log.propose(&long, out)).expect("it is up");
+    let refused = world.with(id, |log, out| log.propose(&long, out)).expect("the node is up");
     let is_refused = matches!(refused, Err(ProposeError::TooLong { len, max: ENTRY_LEN_MAX }) if len > ENTRY_LEN_MAX);
     assert!(is_refused, "{refused:?}");
     let fits = &long[..long.len() - 10];
-    assert!(world.with(id, |log, out| log.propose(fits, out)).expect("it is up").is_ok());
+    assert!(world.with(id, |log, out| log.propose(fits, out)).expect("the node is up").is_ok());
 }
 
 #[test]
 fn membership_changes_that_cannot_be_are_refused() {
     let mut world = three(13, Durability::Memory);
-    let leader = world.established().expect("a leader");
+    let leader = world.established().expect("a leader exists");
     let (other, unknown) = (RaftId(if leader.0 == 2 { 3 } else { 2 }), RaftId(9));
     let cases = [
         (vec![], MembershipError::Implausible),
@@ -317,7 +317,7 @@ fn leader_that_an_earlier_leader_removed_steps_down() {
     let mut elected = 0;
     for seed in 0..20 {
         let mut world = three(seed, Durability::Disk);
-        let leader = world.established().expect("a leader");
+        let leader = world.established().expect("a leader exists");
         let next = RaftId(if leader.0 == 2 { 3 } else { 2 });
         let third = [1, 2, 3].map(RaftId).into_iter().find(|&id| id != leader && id != next);
         let third = third.expect("a third voter");
@@ -330,7 +330,7 @@ fn leader_that_an_earlier_leader_removed_steps_down() {
                 .is_some_and(|outcome| outcome.is_ok())
         });
         let last = world.log(leader).last_idx();
-        world.until(1_000_000, |world| world.log(next).last_idx() == last).expect("it has it");
+        world.until(1_000_000, |world| world.log(next).last_idx() == last).expect("the voter receives the entry");
         world.run(5_000);
         world.crash(leader);
         world.campaign_at(world.now + 1_000, next);
@@ -338,23 +338,23 @@ fn leader_that_an_earlier_leader_removed_steps_down() {
         let is_over = |world: &mut World| {
             world.log(next).is_leader() || !world.log(next).membership().contains(next)
         };
-        world.until(5_000_000, is_over).expect("it is elected, or another one is");
+        world.until(5_000_000, is_over).expect("a new leader is elected");
         elected += usize::from(world.log(next).is_leader());
         let is_idle = |world: &mut World| !world.log(next).is_persisting();
         for number in 0..5 {
-            world.until(1_000_000, is_idle).expect("it writes for a while only");
+            world.until(1_000_000, is_idle).expect("the write finishes");
             world.propose(next, number);
         }
         world.until(5_000_000, |world| !world.log(next).membership().contains(next));
-        assert!(!world.log(next).is_leader(), "who may not vote does not lead");
+        assert!(!world.log(next).is_leader(), "a non-voter must not lead");
         world.cut.clear();
         world.restart(leader);
-        world.until(5_000_000, |world| world.established().is_some()).expect("a leader");
+        world.until(5_000_000, |world| world.established().is_some()).expect("a leader exists");
         assert_ne!(world.established(), Some(next));
         world.run(500_000);
         world.check();
     }
-    assert!(elected > 5, "the removed one led: {elected}");
+    assert!(elected > 5, "the removed voter was elected too rarely: {elected}");
 }
 
 #[test]
@@ -362,7 +362,7 @@ fn slow_follower_is_sent_the_map_when_its_entries_are_gone() {
     for durability in [Durability::Memory, Durability::Disk] {
         let mut world = three(15, durability);
         world.disk_max = 1;
-        let leader = world.established().expect("a leader");
+        let leader = world.established().expect("a leader exists");
         let slow = RaftId(if leader.0 == 2 { 3 } else { 2 });
         let third = [1, 2, 3].map(RaftId).into_iter().find(|&id| id != leader && id != slow);
         for id in [leader, third.expect("a third voter")] {
@@ -374,18 +374,18 @@ fn slow_follower_is_sent_the_map_when_its_entries_are_gone() {
             world.until(1_000_000, |world| world.propose(leader, number)).expect("taken");
         }
         world.run(200_000);
-        assert!(world.log(leader).term_at(3).is_none(), "applied entries were dropped");
+        assert!(world.log(leader).term_at(3).is_none(), "applied entries were compacted");
         let last = world.log(leader).last_idx();
         assert!(world.log(leader).term_at(last - store::TAIL_ENTRIES as u64 + 10).is_some());
         world.cut.clear();
         let is_equal = |world: &mut World| world.log(slow).map().idx == world.log(leader).map().idx;
-        world.until(20_000_000, is_equal).expect("it catches up");
+        world.until(20_000_000, is_equal).expect("the follower catches up");
         assert_eq!(world.hosts[&slow].maps_received, received + 1);
         world.check();
         if durability == Durability::Disk {
             world.crash(slow);
             world.restart(slow);
-            world.until(5_000_000, is_equal).expect("it comes back");
+            world.until(5_000_000, is_equal).expect("the follower catches up after a restart");
         }
     }
 }
@@ -406,7 +406,7 @@ fn lost_snapshot_is_sent_again() {
     world.cut.insert((leader, id));
     world.run(300_000);
     world.cut.clear();
-    world.until(10_000_000, |world| world.log(id).map().idx.0 > 0).expect("another one comes");
+    world.until(10_000_000, |world| world.log(id).map().idx.0 > 0).expect("the snapshot is resent");
     world.check();
 }
 
@@ -427,7 +427,7 @@ fn observer_follows_by_entries_and_by_maps() {
     for number in 0..(crate::meta::observers::HISTORY_ENTRIES_MAX as u64 + 10) {
         assert!(world.propose(id, number));
     }
-    let behind = world.observer.as_ref().map(|map| map.idx).expect("it has one");
+    let behind = world.observer.as_ref().map(|map| map.idx).expect("the observer has a map");
     let since = world.log(id).since(behind);
     assert!(matches!(since, crate::meta::observers::Since::Map(_)));
     world.pull(id);
@@ -441,7 +441,7 @@ fn gap_in_observed_entries_asks_for_what_is_missing() {
     let id = world.found(1, Durability::Memory);
     let mut map = std::sync::Arc::clone(world.log(id).map());
     (0..3).for_each(|number| assert!(world.propose(id, number)));
-    let Since::Entries(entries) = world.log(id).since(map.idx) else { panic!("all are kept") };
+    let Since::Entries(entries) = world.log(id).since(map.idx) else { panic!("the history should have all entries") };
     let have = map.idx;
     assert_eq!(observe(&mut map, &entries[1]), Ok(Observed::Gap { have }));
     assert!(matches!(observe(&mut map, &entries[0]), Ok(Observed::Applied { .. })));
@@ -456,7 +456,7 @@ fn equal_seeds_give_equal_messages() {
     let run = |seed| {
         let mut world = three(seed, Durability::Disk);
         world.loss = 20;
-        let leader = world.established().expect("a leader");
+        let leader = world.established().expect("a leader exists");
         (0..20).for_each(|number| _ = world.propose(leader, number));
         world.run(300_000);
         world.crash(leader);

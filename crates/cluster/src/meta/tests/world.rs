@@ -36,7 +36,7 @@ pub(super) fn announcement(raft_id: u64) -> Announcement {
 pub(super) fn founded_map() -> Map {
     let founding =
         Founding { cluster: CLUSTER, hash_seed: 5, settings: Settings::STANDARD, slots: SLOTS };
-    Map::founded(founding, NodeName::new("a").expect("a name"), announcement(1))
+    Map::founded(founding, NodeName::new("a").expect("valid name"), announcement(1))
 }
 
 /// Returns a distinct command for each `number`.
@@ -189,11 +189,11 @@ impl World {
             assert_eq!(*known, entry, "committed entries are immutable");
         }
         let disk_delay = 50 + self.prng.below(self.disk_max);
-        let host = self.hosts.get_mut(&id).expect("a host");
+        let host = self.hosts.get_mut(&id).expect("known host");
         host.reads.extend(out.reads.iter().map(|read| (read.context, read.idx.0)));
         host.maps_received += u64::from(out.is_map_replaced);
         if let Some(persist) = out.persist {
-            assert_eq!(host.durability, Some(Durability::Disk), "memory is never written");
+            assert_eq!(host.durability, Some(Durability::Disk), "an in-memory log never writes to disk");
             host.writing = Some(persist);
             let life = host.life;
             self.push(self.now + disk_delay, Event::Written { id, life });
@@ -223,7 +223,7 @@ impl World {
         for voters in [&membership.voters, &membership.outgoing] {
             let is_held =
                 voters.is_empty() || 2 * voters.iter().filter(holds).count() > voters.len();
-            assert!(is_held, "what is committed is on a quorum");
+            assert!(is_held, "a committed entry must be on a quorum");
         }
     }
 
@@ -234,14 +234,14 @@ impl World {
             return;
         }
         if let Some(&known) = self.leaders.get(&log.term()) {
-            assert_eq!(known, id, "a term has one leader");
+            assert_eq!(known, id, "a term must have at most one leader");
             return;
         }
         for (&idx, (term, _)) in &self.committed {
             let found = log.term_at(idx);
             assert!(
                 found == Some(*term) || idx <= log.map().idx.0,
-                "a leader has what is committed"
+                "a leader must have every committed entry"
             );
         }
         let term = log.term();
@@ -280,7 +280,7 @@ impl World {
                 .with(leader, |log, out| log.propose_members(changes, out))
                 .is_some_and(|outcome| outcome.is_ok())
         });
-        assert!(is_done.is_some(), "a leader takes the change");
+        assert!(is_done.is_some(), "no leader accepted the change");
         let is_done = self.until(10_000_000, |world| {
             let Some(leader) = world.established() else { return false };
             let membership = world.log(leader).membership();
@@ -291,7 +291,7 @@ impl World {
             };
             !membership.is_joint() && changes.iter().all(is_in_force)
         });
-        assert!(is_done.is_some(), "the change is made");
+        assert!(is_done.is_some(), "the change did not take effect");
     }
 
     /// Adds hosts as learners one at a time, then promotes them in one joint change.
@@ -300,7 +300,7 @@ impl World {
             let id = self.join(id, durability);
             self.change_members(&[Change::AddLearner { id }]);
             let is_there = self.until(5_000_000, |world| world.log(id).map().idx.0 > 0);
-            assert!(is_there.is_some(), "a learner is sent the map");
+            assert!(is_there.is_some(), "the learner did not receive the map");
         }
         let changes: Vec<_> = ids.iter().map(|&id| Change::AddVoter { id: RaftId(id) }).collect();
         self.change_members(&changes);
@@ -313,7 +313,7 @@ impl World {
 
     pub(super) fn crash(&mut self, id: RaftId) {
         let torn = self.prng.next_u64();
-        let host = self.hosts.get_mut(&id).expect("a host");
+        let host = self.hosts.get_mut(&id).expect("known host");
         host.log = None;
         host.life += 1;
         host.inbox.clear();
@@ -322,7 +322,7 @@ impl World {
                 let mut bytes = Vec::new();
                 disk::append(&saved, &mut bytes);
                 let len = usize::try_from(torn).unwrap_or(0) % (bytes.len() + 1);
-                host.file.as_mut().expect("a file").extend_from_slice(&bytes[..len]);
+                host.file.as_mut().expect("the host has a file").extend_from_slice(&bytes[..len]);
             }
             Some(Persist::Replace(saved)) if torn.is_multiple_of(2) => {
                 host.file = Some(disk::file(&header(id), &saved));
@@ -333,12 +333,12 @@ impl World {
 
     pub(super) fn restart(&mut self, id: RaftId) {
         let host = &self.hosts[&id];
-        assert!(host.log.is_none(), "it is down");
-        let durability = host.durability.expect("it was up once");
+        assert!(host.log.is_none(), "the host must be down");
+        let durability = host.durability.expect("the host was started before");
         let log = match &host.file {
             Some(file) => {
                 let expected = Expected { raft_id: Some(id), cluster: Some(CLUSTER) };
-                let recovered = disk::recover(file, expected).expect("a crash leaves a good file");
+                let recovered = disk::recover(file, expected).expect("a crash leaves a recoverable file");
                 MetaLog::recover(self.seed, &recovered)
             }
             None => MetaLog::join(id, self.seed, durability),
@@ -360,8 +360,8 @@ impl World {
             }
             Some(_) => {}
         }
-        let message = MetaMessage::from_bytes(&bytes).expect("what is sent can be read");
-        assert_eq!(message.to_bytes(), bytes, "a message has one encoding");
+        let message = MetaMessage::from_bytes(&bytes).expect("a sent message can be decoded");
+        assert_eq!(message.to_bytes(), bytes, "the encoding is canonical");
         let outcome = self.with(to, |log, out| log.step(from, message, out));
         if let Some(Err(violation)) = outcome {
             self.refused.push(violation);
@@ -369,8 +369,8 @@ impl World {
     }
 
     fn written(&mut self, id: RaftId) {
-        let host = self.hosts.get_mut(&id).expect("a host");
-        match host.writing.take().expect("something was written") {
+        let host = self.hosts.get_mut(&id).expect("known host");
+        match host.writing.take().expect("a write is pending") {
             Persist::Append(saved) => {
                 disk::append(&saved, host.file.as_mut().expect("the first write is a whole file"));
             }
@@ -388,7 +388,7 @@ impl World {
     }
 
     pub(super) fn step(&mut self) {
-        let ((at, _), event) = self.events.pop_first().expect("somebody ticks");
+        let ((at, _), event) = self.events.pop_first().expect("a tick is always scheduled");
         self.now = at;
         let is_living = |world: &Self, id, life| {
             world.hosts.get(&id).is_some_and(|host| host.life == life && host.log.is_some())
@@ -445,17 +445,17 @@ impl World {
         match log.since(map.idx) {
             Since::Entries(entries) => {
                 for entry in &entries {
-                    let observed = observe(&mut map, entry).expect("entries are readable");
+                    let observed = observe(&mut map, entry).expect("entries can be decoded");
                     let is_applied =
                         matches!(observed, crate::meta::observers::Observed::Applied { .. });
-                    assert!(is_applied, "entries follow on");
+                    assert!(is_applied, "entries must be consecutive");
                 }
             }
             Since::Map(newer) => map = newer,
         }
         assert!(map.idx >= log.map().idx);
         if map.idx == log.map().idx {
-            assert_eq!(map.settings, log.map().settings, "equal index, equal map");
+            assert_eq!(map.settings, log.map().settings, "maps with the same index must be equal");
         }
         self.observer = Some(map);
     }
@@ -469,7 +469,7 @@ impl World {
         let mut maps: BTreeMap<MapIdx, &Arc<Map>> = BTreeMap::new();
         for log in self.up() {
             let known = maps.entry(log.map().idx).or_insert_with(|| log.map());
-            assert_eq!(*known, log.map(), "maps of one index are equal");
+            assert_eq!(*known, log.map(), "maps with the same index must be equal");
         }
     }
 
@@ -494,7 +494,7 @@ fn check_matching(one: &MetaLog, other: &MetaLog) {
     let mut have_met = false;
     for idx in (1..=one.last_idx().min(other.last_idx())).rev() {
         if let (Some(a), Some(b)) = (one.term_at(idx), other.term_at(idx)) {
-            assert!(!have_met || a == b, "logs that agree at an index agree below it");
+            assert!(!have_met || a == b, "logs that match at an index must match below it");
             have_met |= a == b;
         }
     }
