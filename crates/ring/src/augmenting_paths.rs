@@ -1,31 +1,38 @@
-//! Evening out what single moves cannot: along chains of nodes, each of which hands one slot to the next.
+//! Balances what direct moves cannot, by passing slots along chains of nodes.
 //!
-//! The last step of placement, and a rare one. A node has too much, another too little, and no slot of the first may go to the second. Then a slot
-//! goes to a third, which hands another on, and so on: an augmenting path (Ford and Fulkerson 1956). They are found as Dinic (1970) does it: one search breadth first
-//! says how far each node is from those that have too much, then many walks along growing distance use that up, and so again while chains are left.
+//! This is the last step of placement and is rarely needed. It applies when one node has a surplus
+//! and another a deficit, but none of the first node's slots may go to the second. A slot then goes
+//! to a third node, which passes on a different slot, and so on. Such a chain is an augmenting path
+//! (Ford and Fulkerson 1956). Paths are found as in Dinic (1970): a breadth-first search computes
+//! each node's distance from the nodes with a surplus, depth-first walks along increasing distances
+//! then use up the paths, and this repeats while paths remain.
 
 use alloc::vec::Vec;
 
 use crate::owners::NodeIdx;
 
-/// The most rounds of one search: with the at most 1024 nodes, far more than any case needs. What is left uneven then stays so.
+/// Maximum number of search rounds, far more than the limit of 1024 nodes requires. Any imbalance
+/// left after that remains.
 const ROUNDS_MAX: usize = 4096;
 
-/// Something that nodes can hand to each other, slot by slot.
+/// A per-slot resource, such as a replica or the primary role, that nodes can pass to each other.
 pub(crate) trait Exchange {
-    /// The slots that each node could hand on.
+    /// Returns the slots that each node could pass on.
     fn slots_by_node(&self) -> Vec<Vec<usize>>;
-    /// How much the node has too much.
+    /// Returns the amount by which `node` exceeds its target.
     fn surplus(&self, node: NodeIdx) -> u64;
-    /// How much more the node should have.
+    /// Returns the amount by which `node` falls short of its target.
     fn lack(&self, node: NodeIdx) -> u64;
-    /// Whether `from` may hand `slot` to `to`.
+    /// Returns whether `from` may pass `slot` to `to`.
     fn may_pass(&self, slot: usize, from: NodeIdx, to: NodeIdx) -> bool;
-    /// Whether that costs nothing: it undoes a move, or moves again what moves anyway.
+    /// Returns whether the move is free, because it undoes a move or redirects a slot that moves
+    /// anyway.
     fn is_free(&self, slot: usize, from: NodeIdx, to: NodeIdx) -> bool;
-    /// Hands it over.
+    /// Passes `slot` from `from` to `to`.
     fn pass(&mut self, slot: usize, from: NodeIdx, to: NodeIdx);
-    /// Appends nodes that `from` could hand one of its `slots` to at this cost, of those that `is_wanted` says yes to, perhaps repeated; it may stop after `limit`.
+    /// Appends to `found` the nodes that satisfy `is_wanted` and could receive one of the given
+    /// node's slots at `cost`. The result may contain duplicates, and the search may stop after
+    /// `limit` nodes.
     fn takers(
         &self,
         cost: Cost,
@@ -35,22 +42,22 @@ pub(crate) trait Exchange {
         found: &mut Vec<NodeIdx>,
     );
 
-    /// The nodes that have too much.
+    /// Returns the nodes that have a surplus.
     fn sources(&self, nodes: usize) -> Vec<NodeIdx> {
         (0..nodes).map(NodeIdx::at).filter(|&node| self.surplus(node) > 0).collect()
     }
 }
 
-/// Which moves may be used.
+/// The moves that a search may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cost {
-    /// Only those that cost nothing.
+    /// Only free moves.
     Free,
-    /// All of them.
+    /// All moves.
     Any,
 }
 
-/// Hands slots on until nobody has too much, or nothing more can be done.
+/// Passes slots along augmenting paths until no node has a surplus or no path remains.
 pub(crate) fn even_out(exchange: &mut impl Exchange, nodes: usize, cost: Cost) {
     for _ in 0..ROUNDS_MAX {
         let sources = exchange.sources(nodes);
@@ -75,21 +82,22 @@ pub(crate) fn even_out(exchange: &mut impl Exchange, nodes: usize, cost: Cost) {
     }
 }
 
-/// What one breadth-first search found, and what the walks after it used up.
+/// The level graph of one breadth-first search, and the dead ends found by walking it.
 struct Search<'a> {
     cost: Cost,
-    /// The slots of each node when the search began; what has left since is refused by `may_pass`.
+    /// Each node's slots at the start of the search. `may_pass` rejects those that have moved
+    /// since.
     slots: &'a [Vec<usize>],
-    /// How many links each node is away from the nearest that has too much.
+    /// Each node's distance from the nearest node with a surplus.
     levels: Vec<Option<usize>>,
-    /// The level of the nearest nodes that have too little.
+    /// Level of the nearest nodes with a deficit.
     last: usize,
-    /// Nodes from which no walk leads on.
+    /// Nodes from which no path continues.
     is_dead: Vec<bool>,
 }
 
 impl<'a> Search<'a> {
-    /// `None` when nobody who has too little can be reached.
+    /// Builds the level graph. Returns `None` if no node with a deficit is reachable.
     fn run(
         exchange: &impl Exchange,
         cost: Cost,
@@ -121,7 +129,7 @@ impl<'a> Search<'a> {
         Some(Self { cost, slots, levels, last, is_dead: alloc::vec![false; slots.len()] })
     }
 
-    /// A way from `source` to a node that has too little, both included.
+    /// Finds a path from `source` to a node with a deficit, including both ends.
     fn chain(&mut self, exchange: &impl Exchange, source: NodeIdx) -> Option<Vec<NodeIdx>> {
         let mut chain = alloc::vec![source];
         let mut found = Vec::new();
@@ -148,11 +156,12 @@ impl<'a> Search<'a> {
         Some(chain)
     }
 
-    /// Passes as many slots as possible along the chain; says how many its first node got rid of.
+    /// Passes as many slots as possible along `chain` and returns the number that left its first
+    /// node.
     fn use_chain(&self, exchange: &mut impl Exchange, chain: &[NodeIdx]) -> u64 {
         let (Some(&source), Some(&sink)) = (chain.first(), chain.last()) else { return 0 };
         let mut count = exchange.surplus(source).min(exchange.lack(sink));
-        // From the far end, so that nobody hands on what it does not have yet.
+        // Work backward from the end, so that each node passes on only slots that it already has.
         let links = || chain.windows(2).rev().map(|link| (link[0], link[1]));
         for (from, to) in links() {
             let own = self.slots[from.index()].iter();
@@ -174,7 +183,7 @@ fn is_usable(
     exchange.may_pass(slot, from, to) && (cost == Cost::Any || exchange.is_free(slot, from, to))
 }
 
-/// Passes up to `count` of `slots`, free ones first; says how many.
+/// Passes up to `count` of `slots`, free moves first, and returns the number passed.
 fn pass_some(
     exchange: &mut impl Exchange,
     cost: Cost,

@@ -1,67 +1,58 @@
-//! What can be wrong with a question about placement. Asking again helps in no case.
+//! Errors for invalid placement requests. Retrying does not help.
 
 use alloc::string::String;
 use core::fmt;
 
-/// Why nothing was placed.
+/// The reason that placement failed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum RingError {
-    /// Two nodes have this name.
+    /// Two nodes have the same name.
     DuplicateNode {
-        /// The name.
         name: String,
     },
-    /// No node has this name.
+    /// No node has the given name.
     UnknownNode {
-        /// The name.
         name: String,
     },
-    /// Owners name a node that is not in the list of nodes.
+    /// An owner list refers to an index outside the list of nodes.
     UnknownIndex {
-        /// Its index.
+        /// The invalid index.
         node: u16,
         /// The number of nodes.
         nodes: usize,
     },
-    /// A weight is not 0.01 to 100.
+    /// A weight is outside the range 0.01 to 100.
     WeightOutOfRange {
-        /// The weight.
         weight: f64,
     },
-    /// A node's name is empty or too long.
+    /// A node name is empty or too long.
     NameLen {
-        /// Its length in bytes.
+        /// Length of the name, in bytes.
         len: usize,
-        /// The most.
         max: usize,
     },
-    /// A zone's name is too long.
+    /// A zone name is too long.
     ZoneLen {
-        /// Its length in bytes.
+        /// Length of the name, in bytes.
         len: usize,
-        /// The most.
         max: usize,
     },
-    /// There are more nodes than placement can number.
+    /// There are more nodes than placement supports.
     TooManyNodes {
-        /// How many.
         count: usize,
-        /// The most.
         max: usize,
     },
-    /// The number of copies is 0 or too great.
+    /// The replica count is 0 or too large.
     ReplicasOutOfRange {
-        /// How many were asked for.
         replicas: u8,
-        /// The most.
         max: u8,
     },
-    /// The list of present owners is not one entry for each slot.
+    /// The list of current owners does not have exactly one entry per slot.
     SlotCount {
-        /// Its length.
+        /// Length of the list.
         len: usize,
     },
-    /// No node may own anything.
+    /// No node is eligible to own slots.
     Empty,
 }
 

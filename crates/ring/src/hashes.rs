@@ -1,31 +1,35 @@
-//! Three well-known ways to place keys on nodes, as they were published, over one mixing function: for clients that know a plain list of servers. A
-//! cluster places slots with [`crate::placement`].
+//! Three well-known consistent hashing algorithms, for clients that have a plain list of servers.
+//! They follow the published versions but share one mixing function. A cluster uses
+//! [`crate::placement`] instead.
 //!
-//! Sources: ketama (R. Jones, last.fm 2007; the continuum of libmemcached: 160 points a node, there from MD5); jump hashing (Lamping, Veach, arXiv 1406.2294, 2014, figure 1); rendezvous
-//! hashing (Thaler, Ravishankar, "A Name-Based Mapping Scheme for Rendezvous", 1996, and IEEE/ACM Transactions on Networking 6, 1998).
+//! Sources: ketama (R. Jones, last.fm 2007; the continuum of libmemcached, with 160 points per
+//! node, derived there from MD5); jump hashing (Lamping, Veach, arXiv 1406.2294, 2014, figure 1);
+//! rendezvous hashing (Thaler, Ravishankar, "A Name-Based Mapping Scheme for Rendezvous", 1996, and
+//! IEEE/ACM Transactions on Networking 6, 1998).
 
 use alloc::vec::Vec;
 
 use ringhold_types::prng::Prng;
 
-/// Points of a node in ketama.
+/// Number of ring points per node in ketama.
 const KETAMA_POINTS: u64 = 160;
 
-/// A way to place keys on nodes.
+/// An algorithm that maps keys to nodes.
 pub trait Hash {
-    /// Whether a look-up visits every node.
+    /// Whether a lookup visits every node.
     const IS_LINEAR: bool = false;
-    /// For these nodes.
+    /// Builds the mapping for the named nodes.
     fn new(names: &[impl AsRef<str>]) -> Self;
-    /// The node of a key, as an index into the names; 0 if there is none. The key comes as a number: [`of_bytes`].
+    /// Returns the index of the node that owns `key`, or 0 if there are no nodes. Use [`of_bytes`]
+    /// to convert a key to a number.
     fn node_of(&self, key: u64) -> usize;
-    /// Which of `nodes` nodes leaves when one does.
+    /// Returns the index of the node to remove when a set of `nodes` nodes shrinks by one.
     fn leaver(_nodes: usize) -> usize {
         0
     }
 }
 
-/// Points on a circle; a key belongs to the next one.
+/// Ketama hashing: nodes have points on a ring, and a key belongs to the next point clockwise.
 #[derive(Clone, Debug)]
 pub struct Ketama(Vec<(u64, usize)>);
 
@@ -47,7 +51,7 @@ impl Hash for Ketama {
     }
 }
 
-/// A number of nodes; only the last one can leave.
+/// Jump hashing: nodes are only numbered, so only the last one can be removed.
 #[derive(Clone, Debug)]
 pub struct Jump(u64);
 
@@ -78,7 +82,7 @@ impl Hash for Jump {
     }
 }
 
-/// The hash of each node; a key belongs to the node that together with it hashes highest.
+/// Rendezvous hashing: a key belongs to the node with the highest combined hash of node and key.
 #[derive(Clone, Debug)]
 pub struct Rendezvous(Vec<u64>);
 
@@ -96,12 +100,12 @@ impl Hash for Rendezvous {
     }
 }
 
-/// The first output of the generator for this seed.
+/// Mixes `seed` by taking the first output of a generator seeded with it.
 fn mixed(seed: u64) -> u64 {
     Prng::new(seed).next_u64()
 }
 
-/// A name, or a key, as a number; the same on every machine and in every version.
+/// Hashes a name or key. The result is stable across machines and versions.
 #[must_use]
 pub fn of_bytes(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |hash, byte| mixed(hash ^ u64::from(*byte)))

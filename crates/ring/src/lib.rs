@@ -1,8 +1,11 @@
-//! Placement: which nodes own which slots, what moves when nodes come and go, and whom to ask.
+//! Slot placement: which nodes own each slot, what moves when nodes join or leave, and where to
+//! route a request.
 //!
-//! Each node has points on a ring of 64-bit numbers, in proportion to its weight; a slot's owners are the first distinct nodes clockwise, of
-//! distinct zones as long as there are enough, none with more than its share. Placement starts from the present owners and moves as little as that allows. This
-//! crate knows nothing of time, values and protocols; everything in it is a function of its arguments.
+//! Each node has points on a ring of 64-bit numbers, in proportion to its weight. A slot's owners
+//! are the first distinct nodes clockwise, in distinct zones where possible, with no node exceeding
+//! its share. Placement starts from the current owners and moves as little as these rules allow.
+//! The crate is independent of time, stored values and protocols, and all its functions are
+//! deterministic.
 //!
 //! ```
 //! use ringhold_ring::ring::Ring;
@@ -21,7 +24,8 @@
 //! # Ok::<(), ringhold_ring::error::RingError>(())
 //! ```
 //!
-//! A cluster, whose map holds the owners, asks [`placement::place`] for the wanted ones, and [`plan::Plan::between`] for the way there.
+//! A cluster stores the owners in its map. It calls [`placement::place`] for the target owners and
+//! [`plan::Plan::between`] for the steps that reach them.
 #![no_std]
 
 extern crate alloc;

@@ -1,7 +1,7 @@
-//! The nodes of one question, checked, and those among them that may own slots in an order of their own.
+//! Validates the nodes of a placement request and puts the eligible ones in a canonical order.
 //!
-//! All of placement works on *ranks*: positions in the order of names of the nodes that may own slots. So the order in which the caller lists
-//! nodes cannot show in the result.
+//! Placement works on *ranks*: positions in the list of eligible nodes sorted by name. The order in
+//! which the caller lists the nodes therefore cannot affect the result.
 
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
@@ -12,21 +12,23 @@ use ringhold_types::node::Weight;
 use crate::error::RingError;
 use crate::owners::{NodeIdx, Owners};
 
-/// One node, as placement sees it.
+/// A node as input to placement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Node<'a> {
-    /// Its name, 1 to [`NODE_NAME_LEN_MAX`] bytes; no other node's. Its points on the ring derive from it.
+    /// Unique name of 1 to [`NODE_NAME_LEN_MAX`] bytes. It determines the node's points on the
+    /// ring.
     pub name: &'a str,
-    /// Its part of the slots, relative to the others.
+    /// The node's share of the slots relative to other nodes.
     pub weight: Weight,
-    /// Where it stands, up to [`ZONE_LEN_MAX`] bytes; nodes of equal zones fail together. The empty zone is a zone too.
+    /// Failure domain, up to [`ZONE_LEN_MAX`] bytes. Nodes in the same zone may fail together. The
+    /// empty string is an ordinary zone.
     pub zone: &'a str,
-    /// Whether it may own slots: false for one that drains or is dead.
+    /// Whether the node may own slots. False for a draining or dead node.
     pub is_eligible: bool,
 }
 
 impl Node<'_> {
-    /// Checks the lengths of its names.
+    /// Validates the lengths of the node and zone names.
     pub(crate) fn check(&self) -> Result<(), RingError> {
         let (len, max) = (self.name.len(), NODE_NAME_LEN_MAX);
         if len == 0 || len > max {
@@ -37,7 +39,7 @@ impl Node<'_> {
     }
 }
 
-/// Checks a number of copies.
+/// Validates a replica count.
 pub(crate) fn check_replicas(replicas: u8) -> Result<(), RingError> {
     let max = REPLICAS_MAX;
     if replicas == 0 || replicas > max {
@@ -46,7 +48,7 @@ pub(crate) fn check_replicas(replicas: u8) -> Result<(), RingError> {
     Ok(())
 }
 
-/// Checks all nodes of a question.
+/// Validates all nodes of a request.
 pub(crate) fn check(nodes: &[Node<'_>]) -> Result<(), RingError> {
     let (count, max) = (nodes.len(), NODES_MAX);
     if count > max {
@@ -62,29 +64,29 @@ pub(crate) fn check(nodes: &[Node<'_>]) -> Result<(), RingError> {
     Ok(())
 }
 
-/// The nodes that may own slots, by rank.
+/// The eligible nodes, indexed by rank.
 #[derive(Debug)]
 pub(crate) struct Candidates<'a> {
-    /// Their names, ascending.
+    /// Node names, in ascending order.
     pub(crate) names: Vec<&'a str>,
-    /// Their weights in hundredths.
+    /// Node weights, in hundredths.
     pub(crate) weights: Vec<u64>,
-    /// The zones of each, numbered from 0 in order of their names.
+    /// Zone of each node. Zones are numbered from 0 in name order.
     pub(crate) zones: Vec<usize>,
     /// The number of zones.
     pub(crate) zone_count: usize,
-    /// The copies of each slot: the replicas asked for, or the nodes there are.
+    /// Replicas per slot: the requested number, capped at the number of nodes.
     pub(crate) replicas: usize,
-    /// The copies of one slot that may be in one zone: the smallest number with which all copies have a place.
+    /// Maximum replicas of one slot in one zone: the smallest limit at which all replicas fit.
     pub(crate) per_zone: usize,
-    /// The caller's index of each rank.
+    /// The caller's index for each rank.
     indices: Vec<NodeIdx>,
-    /// The rank of each of the caller's nodes.
+    /// The rank for each of the caller's indices.
     ranks: Vec<Option<NodeIdx>>,
 }
 
 impl<'a> Candidates<'a> {
-    /// Those of `nodes`, which were checked, for `replicas` copies.
+    /// Selects and ranks the eligible nodes. `nodes` must already be validated.
     pub(crate) fn of(nodes: &[Node<'a>], replicas: u8) -> Result<Self, RingError> {
         let mut order: Vec<usize> =
             (0..nodes.len()).filter(|&idx| nodes[idx].is_eligible).collect();
@@ -113,33 +115,34 @@ impl<'a> Candidates<'a> {
         })
     }
 
-    /// How many they are.
+    /// Returns the number of eligible nodes.
     pub(crate) fn len(&self) -> usize {
         self.names.len()
     }
 
-    /// How many of `owners` are in `zone`.
+    /// Returns the number of `owners` in `zone`.
     pub(crate) fn copies_in(&self, owners: &[NodeIdx], zone: usize) -> usize {
         owners.iter().filter(|owner| self.zones[owner.index()] == zone).count()
     }
 
-    /// Whether `node` may own a slot beside `others`: it is none of them, and its zone has room.
+    /// Returns whether `node` may own a slot together with `others`: it is not one of them, and its
+    /// zone is below the per-zone limit.
     pub(crate) fn may_join(&self, node: NodeIdx, others: &Owners) -> bool {
         !others.contains(&node) && self.copies_in(others, self.zones[node.index()]) < self.per_zone
     }
 
-    /// Owners as ranks; those that may own nothing are left out.
+    /// Converts the caller's indices to ranks, dropping ineligible nodes.
     pub(crate) fn to_ranks(&self, owners: &Owners) -> Owners {
         owners.iter().filter_map(|node| self.ranks.get(node.index()).copied().flatten()).collect()
     }
 
-    /// Ranks as the caller's nodes.
+    /// Converts ranks to the caller's indices.
     pub(crate) fn to_nodes(&self, ranks: &Owners) -> Owners {
         ranks.iter().map(|rank| self.indices[rank.index()]).collect()
     }
 }
 
-/// The smallest number `c` such that `replicas` copies fit with at most `c` in a zone.
+/// Returns the smallest `c` such that `replicas` replicas fit with at most `c` per zone.
 fn per_zone(zones: &[usize], zone_count: usize, replicas: usize) -> usize {
     let mut nodes = alloc::vec![0; zone_count];
     for &zone in zones {

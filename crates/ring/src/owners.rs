@@ -1,31 +1,32 @@
-//! A slot's owners, in order: a short list without allocation.
+//! The ordered owners of a slot, as a short list that does not allocate.
 
 use core::fmt;
 use core::ops::Deref;
 
 use ringhold_types::limits::REPLICAS_MAX;
 
-/// The most nodes that one list holds: while a slot moves it has old and new owners at once.
+/// Maximum length of an owner list. A migrating slot has its old and new owners at the same time.
 pub const OWNERS_MAX: usize = 2 * REPLICAS_MAX as usize;
 
-/// A node, as its index in the list of nodes that came with the call.
+/// A node's index in the list of nodes that the caller passed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeIdx(pub u16);
 
 impl NodeIdx {
-    /// Its position in a slice.
+    /// Returns the index as a `usize`.
     #[must_use]
     pub const fn index(self) -> usize {
         self.0 as usize
     }
 
-    /// The node at a position, which is below `NODES_MAX`.
+    /// Creates an index from a position below `NODES_MAX`.
     pub(crate) fn at(index: usize) -> Self {
         Self(u16::try_from(index).unwrap_or(u16::MAX))
     }
 }
 
-/// Up to [`OWNERS_MAX`] different nodes in order; of wanted owners the first is the primary.
+/// An ordered list of up to [`OWNERS_MAX`] distinct nodes. In a placement result, the first is the
+/// primary.
 #[derive(Clone, Copy, Default)]
 pub struct Owners {
     nodes: [NodeIdx; OWNERS_MAX],
@@ -33,17 +34,18 @@ pub struct Owners {
 }
 
 impl Owners {
-    /// Nobody.
+    /// The empty list.
     pub const NONE: Self = Self { nodes: [NodeIdx(0); OWNERS_MAX], len: 0 };
 
-    /// The first node: of wanted owners the primary.
+    /// Returns the first node, which is the primary in a placement result.
     #[inline]
     #[must_use]
     pub fn primary(&self) -> Option<NodeIdx> {
         self.first().copied()
     }
 
-    /// Appends `node`; does nothing and says false if it is there or the list is full.
+    /// Appends `node`. Returns false, without changing the list, if it is already present or the
+    /// list is full.
     pub fn push(&mut self, node: NodeIdx) -> bool {
         let len = usize::from(self.len);
         if len == OWNERS_MAX || self.contains(&node) {
@@ -54,7 +56,7 @@ impl Owners {
         true
     }
 
-    /// Takes `node` out, the order of the others kept; says whether it was there.
+    /// Removes `node`, preserving the order of the rest. Returns whether it was present.
     pub fn remove(&mut self, node: NodeIdx) -> bool {
         let Some(idx) = self.iter().position(|&one| one == node) else { return false };
         self.nodes.copy_within(idx + 1..usize::from(self.len), idx);
@@ -62,14 +64,14 @@ impl Owners {
         true
     }
 
-    /// Puts `new` where `old` was, if it was there.
+    /// Replaces `old` with `new`, if `old` is present.
     pub(crate) fn replace(&mut self, old: NodeIdx, new: NodeIdx) {
         if let Some(idx) = self.iter().position(|&one| one == old) {
             self.nodes[idx] = new;
         }
     }
 
-    /// The same list with `node`, which is in it, first.
+    /// Returns the list with `node`, which must be in it, moved to the front.
     pub(crate) fn led_by(&self, node: NodeIdx) -> Self {
         let others = self.iter().copied().filter(|&one| one != node);
         core::iter::once(node).chain(others).collect()
@@ -85,7 +87,7 @@ impl Deref for Owners {
     }
 }
 
-/// Repeated nodes, and those beyond [`OWNERS_MAX`], are left out.
+/// Skips duplicates and any nodes beyond [`OWNERS_MAX`].
 impl FromIterator<NodeIdx> for Owners {
     fn from_iter<I: IntoIterator<Item = NodeIdx>>(nodes: I) -> Self {
         let mut owners = Self::NONE;

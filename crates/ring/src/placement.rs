@@ -1,21 +1,31 @@
-//! Which nodes own each slot: the ring, bounded load, zones, and as little movement as they allow.
+//! Assigns owners to slots, using the ring, bounded loads and zones, with as little movement as
+//! possible.
 //!
-//! [`place`] takes the present owners and the nodes, and says who is to own what. Its contract:
+//! [`place`] takes the nodes and the current owners and returns the target owners. It guarantees
+//! that:
 //!
-//! - every slot has as many different owners as replicas were asked for, or as there are nodes;
-//! - no more of them in one zone than it takes: one, while there are as many zones as copies (see [`Request::replicas`]);
-//! - every node has its share of the copies and its share of the primaries, rounded down or up: shares are proportional to weight, after
-//!   what distinct nodes and zones leave no room for was given to the others;
-//! - under these conditions as few copies as possible move, and then few primaries change ([`Count`] has both beside a minimum; docs/design/placement.md has
-//!   how close it comes);
-//! - the result is a function of names, weights, zones, present owners and overrides, not of the order of the list of nodes.
+//! - every slot has the requested number of distinct owners, or all nodes if there are fewer;
+//! - no zone has more of a slot's owners than necessary, which is one if there are at least as many
+//!   zones as replicas (see [`Request::replicas`]);
+//! - every node has its share of replicas and its share of primaries, rounded down or up. Shares
+//!   are proportional to weight, after any part that the node and zone limits exclude has been
+//!   redistributed;
+//! - within these constraints, as few replicas as possible move, and then few primaries change
+//!   ([`Count`] reports both with a lower bound, and docs/design/placement.md shows how close they
+//!   come);
+//! - the result depends on names, weights, zones, current owners and overrides, but not on the
+//!   order of the nodes.
 //!
-//! Among placements that move as little, one is taken in which neighbouring slots have the same primary: clients of the Redis Cluster protocol keep a list of the
-//! ranges of slots that each node has.
+//! Among placements with equally little movement, it prefers one in which adjacent slots have the
+//! same primary, because Redis Cluster clients store a list of slot ranges per node.
 //!
-//! The idea: what is there stays, and what moves walks clockwise on the ring from the slot's position to the first node that is below its share (consistent hashing with
-//! bounded loads: Mirrokni, Thorup, Zadimoghaddam, arXiv 1608.01350, 2016; its ε is what rounding up adds to a share, so a copy at most). The steps are described
-//! in `copies`, `primaries` and `exchange`. Slots with overrides may break the clauses on zones and shares. Left out: the load of slots, which is the balancer's; it speaks through [`Override`].
+//! Existing replicas stay where possible. A replica that must move walks clockwise from the slot's
+//! ring position to the first node below its share. This is consistent hashing with bounded loads
+//! (Mirrokni, Thorup, Zadimoghaddam, arXiv 1608.01350, 2016), where ε is the rounding of a share,
+//! so at most one replica. The steps are described in `copies`, `primaries` and `augmenting_paths`.
+//!
+//! Slots with overrides may violate the zone and share guarantees. Placement ignores request load,
+//! which the balancer handles through [`Override`].
 
 mod copies;
 mod primaries;
@@ -35,62 +45,72 @@ use crate::quota::{self, Rounding, Share};
 use copies::Copies;
 use primaries::Primaries;
 
-/// A slot whose owners are decided elsewhere, by the balancer or an operator.
+/// Owners for one slot that the balancer or an operator chose.
 ///
-/// Its named owners do not count towards the shares of their nodes, so that other slots do not move back to even out what was moved on purpose. They are kept
-/// even where zones forbid it. Of several overrides of a slot the last one counts.
+/// These owners do not count toward their nodes' shares, so placement does not move other slots to
+/// undo a deliberate move. They are kept even if they violate the zone rule. If a slot has several
+/// overrides, the last one applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Override<'a> {
-    /// The slot.
     pub slot: Slot,
-    /// Its owners, the primary first; those that may own nothing, and those over the number of replicas, are passed over. When they are fewer than the
-    /// replicas, placement finds the others.
+    /// The owners, primary first. Ineligible nodes and nodes beyond the replica count are skipped.
+    /// Placement chooses any remaining replicas.
     pub owners: Owners,
-    /// Why, for people; placement does not read it.
+    /// A human-readable reason, which placement ignores.
     pub reason: &'a str,
 }
 
-/// A question to [`place`].
+/// The input to [`place`].
 #[derive(Clone, Copy, Debug)]
 pub struct Request<'a> {
-    /// All nodes that may own slots or own one now, in any order; at most `NODES_MAX`.
+    /// All nodes that are eligible or currently own a slot, in any order. At most `NODES_MAX`.
     pub nodes: &'a [Node<'a>],
-    /// Who holds each slot now, `SLOTS` lists: its in-sync owners, the primary first, then those that are being filled. A list may be empty.
+    /// The current owners of each of the `SLOTS` slots: the primary, the other in-sync replicas,
+    /// and then the nodes that are syncing. A list may be empty.
     pub present: &'a [Owners],
-    /// The copies of each slot, primary included: 1 to `REPLICAS_MAX`. With fewer eligible nodes each has a copy. With fewer zones, no zone has more copies of a
-    /// slot than the smallest number with which all have a place.
+    /// Replicas per slot, including the primary: 1 to `REPLICAS_MAX`. If there are fewer eligible
+    /// nodes, each gets a replica. If there are fewer zones, the limit per zone is the smallest at
+    /// which all replicas fit.
     pub replicas: u8,
-    /// Slots that are decided elsewhere.
+    /// Slots whose owners were chosen externally.
     pub overrides: &'a [Override<'a>],
 }
 
-/// How many had to change, and how few could have.
+/// The number of changes in a placement, and a lower bound on that number.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Count {
-    /// Changes made.
+    /// Number of changes made.
     pub made: u64,
-    /// Changes that nobody can avoid: see [`Placement`].
+    /// Number of unavoidable changes. See [`Placement`].
     pub min: u64,
 }
 
 impl Count {
-    /// Whether it is at most 1.05 of what nobody can avoid.
+    /// Returns whether the number of changes is within 5% of the lower bound.
     const fn is_little(self) -> bool {
         self.made * 100 <= self.min * 105
     }
 }
 
-/// The answer of [`place`].
+/// The result of [`place`].
 #[derive(Clone, Debug)]
 pub struct Placement {
-    /// The owners of each slot, the primary first, then those that stay in their order.
+    /// The owners of each slot: the primary, and then the retained owners in their previous order.
     pub owners: Vec<Owners>,
-    /// Copies that a node must receive. At least: the copies missing after nodes that may own nothing, crowded zones and surplus copies are taken off; and what nodes lack to
-    /// their share rounded down, or what others hold beyond theirs rounded up, whichever is more. Among equal nodes that many suffice; where zones or very different weights
-    /// force chains of moves it takes more.
+    /// Replicas that must be copied to a node.
+    ///
+    /// The lower bound is the largest of three numbers: the replicas missing once ineligible nodes,
+    /// overfull zones and surplus replicas are removed; the nodes' total deficit below their
+    /// rounded-down shares; and their total surplus above their rounded-up shares. With equal nodes
+    /// the bound is reached. Zones or very unequal weights can force chains of moves that exceed
+    /// it.
     pub copies: Count,
-    /// Slots that had a primary and get another one. At least: the slots whose primary may own nothing, and what nodes hold beyond their share of primaries rounded up; or what nodes
-    /// lack to theirs rounded down, less the slots that had no primary. It may take more, since a primary can only go to an owner.
+    /// Slots whose existing primary is replaced.
+    ///
+    /// The lower bound is the larger of two numbers: the slots with an ineligible primary plus the
+    /// nodes' surplus above their rounded-up shares of primaries; and the nodes' deficit below
+    /// their rounded-down shares minus the slots that had no primary. More changes may be needed,
+    /// because only an owner can become primary.
     pub primaries: Count,
 }
 
@@ -100,14 +120,17 @@ impl Placement {
     }
 }
 
-/// Decides the owners of all slots.
+/// Computes the owners of all slots.
 ///
-/// Cost: a few passes over slots and points; a plan of 1000 nodes takes tens of milliseconds (docs/design/placement.md). Memory: about 100 bytes a slot and 16 a point.
+/// This takes a few passes over the slots and ring points: tens of milliseconds for 1000 nodes
+/// (docs/design/placement.md). It uses about 100 bytes of memory per slot and 16 per point.
 ///
 /// # Errors
 ///
-/// [`RingError::TooManyNodes`], [`RingError::NameLen`], [`RingError::ZoneLen`], [`RingError::DuplicateNode`], [`RingError::ReplicasOutOfRange`],
-/// [`RingError::SlotCount`], [`RingError::UnknownIndex`]: the question is wrong. [`RingError::Empty`]: no node is eligible.
+/// [`RingError::TooManyNodes`], [`RingError::NameLen`], [`RingError::ZoneLen`],
+/// [`RingError::DuplicateNode`], [`RingError::ReplicasOutOfRange`], [`RingError::SlotCount`] or
+/// [`RingError::UnknownIndex`] if the request is invalid. [`RingError::Empty`] if no node is
+/// eligible.
 pub fn place(request: &Request<'_>) -> Result<Placement, RingError> {
     if request.present.len() != usize::from(SLOTS) {
         return Err(RingError::SlotCount { len: request.present.len() });
@@ -115,11 +138,11 @@ pub fn place(request: &Request<'_>) -> Result<Placement, RingError> {
     place_some(request)
 }
 
-/// [`place`] for the first slots alone, as many as there are present owners.
+/// Like [`place`], but places only the first `request.present.len()` slots.
 ///
 /// # Errors
 ///
-/// As [`place`], but for the number of slots.
+/// The same as [`place`], except that any number of slots is accepted.
 pub fn place_some(request: &Request<'_>) -> Result<Placement, RingError> {
     node::check_replicas(request.replicas)?;
     node::check(request.nodes)?;
@@ -150,29 +173,31 @@ pub fn place_some(request: &Request<'_>) -> Result<Placement, RingError> {
     best.ok_or(RingError::Empty)
 }
 
-/// When neighbouring slots that go the same way cost too many moves, runs that are so many times shorter are tried.
+/// Factor by which runs are shortened when keeping adjacent slots together causes too many moves.
 const RUN_LEN_STEP: usize = 4;
-/// Runs are formed when they can be so long: with shorter ones clients have thousands of ranges in any case.
+/// Minimum useful run length. With shorter runs, clients have thousands of slot ranges anyway.
 const RUN_LEN_MIN: usize = 16;
-/// Where runs can be so long, a few nodes have thousands of slots each, and other orders lead to the same numbers: one has to do. The metadata leader plans on
-/// the thread that keeps it the leader.
+/// Run length from which only one attempt is made. Such runs mean a few nodes with thousands of
+/// slots each, where other orders give the same counts. Extra attempts would delay the metadata
+/// leader, which plans on the thread that maintains its leadership.
 const RUN_LEN_ENOUGH: usize = 128;
-/// In so many orders slots are visited one by one when no runs will do; the best is taken.
+/// Number of slot-by-slot orders to try when no run length works. The best result is used.
 const ORDERS: usize = 3;
 
-/// The checked question, in ranks.
+/// A validated placement request, with nodes as ranks.
 struct Task<'a> {
     candidates: &'a Candidates<'a>,
     points: &'a Points,
-    /// All slots with their positions on the ring, in the order in which they are visited: run by run, so that neighbours go the same way. The order of runs is
-    /// drawn anew for each set of nodes: were it always the same, each newcomer would take the slots that the one before took, and the two would end up as each
-    /// other's only neighbours.
+    /// All slots with their ring positions, in visiting order. Slots are visited run by run, so
+    /// adjacent slots move together. The runs are shuffled differently for each set of nodes. With
+    /// a fixed order, each new node would take the same slots as the previous one, and the two
+    /// would share slots only with each other.
     order: Vec<(u64, usize)>,
-    /// The present owners that are eligible.
+    /// The eligible current owners of each slot.
     before: Vec<Owners>,
-    /// The present primaries that are eligible.
+    /// The current primary of each slot, if it is eligible.
     leaders: Vec<Option<NodeIdx>>,
-    /// The pinned owners that are eligible.
+    /// The eligible override owners of each slot.
     pins: Vec<Owners>,
 }
 
@@ -189,7 +214,7 @@ impl<'a> Task<'a> {
         let mut prng = Prng::new(points.digest().wrapping_add(seed));
         for last in (1..runs.len()).rev() {
             let idx = usize::try_from(prng.below(last as u64 + 1)).unwrap_or(last);
-            runs.swap(idx, last); // Fisher and Yates
+            runs.swap(idx, last); // Fisher-Yates shuffle
         }
         let slots_of = |(position, first): (u64, usize)| {
             (first..present.len().min(first + run_len)).map(move |slot| (position, slot))
@@ -246,14 +271,16 @@ impl<'a> Task<'a> {
         }
     }
 
-    /// The copies that stay, and how many at least must come because of the shares.
+    /// Returns the replicas that stay in place, and the minimum number of new replicas that the
+    /// shares require.
     fn copies(&self) -> (Copies<'_>, u64) {
         let (candidates, slots) = (self.candidates, self.slots());
         let mut held = alloc::vec![0; candidates.len()];
         let mut zone_max = alloc::vec![slots * candidates.per_zone as u64; candidates.zone_count];
         let (mut pinned, mut arriving) = (0, 0);
         for (before, pins) in self.before.iter().zip(&self.pins) {
-            // Where owners are pinned only the first others stay; elsewhere which ones go is decided by what their nodes hold.
+            // In a slot with pinned owners, only the first unpinned ones stay. In other slots, the
+            // nodes' loads decide later which owners are dropped.
             let room =
                 if pins.is_empty() { before.len() } else { candidates.replicas - pins.len() };
             for owner in before.iter().filter(|owner| !pins.contains(owner)).take(room) {
@@ -284,7 +311,7 @@ impl<'a> Task<'a> {
         (Copies::kept(self, target), min)
     }
 
-    /// The primaries there are, and how many at least must change.
+    /// Returns the current primaries and the minimum number that must change.
     fn primaries(&self, present: &[Owners]) -> (Primaries, u64) {
         let (candidates, slots) = (self.candidates, self.slots());
         let shares = quota::of_primaries(candidates, slots);

@@ -1,9 +1,14 @@
-//! The way from the present owners to wanted ones, in steps that can be taken one after another or in batches.
+//! Plans the migration from the current owners to the target owners, in steps that can run one at a
+//! time or in batches.
 //!
-//! A [`Change`] is all that happens to one slot. Within it the order is fixed: first every new owner is filled, then the primary is handed over, then the old owners go; so a
-//! slot never has fewer copies than before or than wanted, whichever is less, and its primary always holds it. Changes of different slots are independent: they may be carried out in any
-//! batches. Their order is that of need: slots that lack copies come first, those that lack most before the others; and among equals the work of each recipient is spread over the whole
-//! plan, so that a batch fills many nodes a little rather than one node a lot.
+//! A [`Change`] covers one slot and has a fixed order: sync every new owner, hand over the primary
+//! role, and then remove the old owners. A slot therefore never has fewer replicas than the smaller
+//! of its old and new counts, and its primary always holds the data.
+//!
+//! Changes to different slots are independent and can be batched freely. They are sorted by
+//! urgency, with the slots that lack the most replicas first. Among equally urgent changes, each
+//! recipient's work is spread over the whole plan, so a batch sends a little data to many nodes
+//! rather than a lot to one.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
@@ -12,32 +17,30 @@ use ringhold_types::slot::Slot;
 
 use crate::owners::{NodeIdx, Owners};
 
-/// One copy on its way.
+/// The move of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Move {
-    /// The slot.
     pub slot: Slot,
-    /// Who gives its copy up; `None` when the slot gains one.
+    /// The node that gives up its replica, or `None` if the slot gains a replica.
     pub from: Option<NodeIdx>,
-    /// Who receives one; `None` when the slot has one too many.
+    /// The node that receives a replica, or `None` if the slot loses a replica.
     pub to: Option<NodeIdx>,
 }
 
-/// All that happens to one slot.
+/// All changes to one slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// The slot.
     pub slot: Slot,
-    /// First: those that are to be filled.
+    /// Step 1: the nodes to sync.
     pub add: Owners,
-    /// Then: who becomes the primary instead of the present one, if there is one; `None` when it stays.
+    /// Step 2: the new primary, or `None` if the primary does not change.
     pub primary: Option<NodeIdx>,
-    /// Last: those that give it up.
+    /// Step 3: the nodes to remove.
     pub remove: Owners,
 }
 
 impl Change {
-    /// The copies that move, each with the one it replaces.
+    /// Returns the replica moves, pairing each added owner with the one that it replaces.
     pub fn moves(&self) -> impl Iterator<Item = Move> {
         let (slot, add, remove) = (self.slot, self.add, self.remove);
         (0..add.len().max(remove.len())).map(move |idx| Move {
@@ -51,17 +54,19 @@ impl Change {
 /// The changes between two placements.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
-    /// One for each slot that changes, in the order in which to do them.
+    /// One change per affected slot, in execution order.
     pub changes: Vec<Change>,
-    /// Copies that are to be received.
+    /// Number of replicas to copy.
     pub copies_moved: u64,
-    /// Slots that had a primary and get another one; cheap beside a moved copy, but not free.
+    /// Number of slots whose existing primary is replaced. This is much cheaper than copying a
+    /// replica, but not free.
     pub primaries_changed: u64,
 }
 
 impl Plan {
-    /// The way from `present` to `wanted`, as long as the shorter of them. Whoever is in the `present` list counts as holding the slot: a caller that lists nodes
-    /// which are still being filled finishes that by itself.
+    /// Plans the migration from `present` to `wanted`, for as many slots as the shorter list has.
+    /// Every node in `present` counts as holding the slot, so a caller that lists syncing nodes
+    /// must complete those syncs itself.
     #[must_use]
     pub fn between(present: &[Owners], wanted: &[Owners]) -> Self {
         let changes = Slot::all().zip(present.iter().zip(wanted));
@@ -82,7 +87,8 @@ impl Plan {
     }
 }
 
-/// The change of one slot, if there is one, and how many copies it lacks before.
+/// Returns the change for one slot, if any, with the number of replicas that the slot currently
+/// lacks.
 fn change(slot: Slot, present: &Owners, wanted: &Owners) -> Option<(usize, Change)> {
     let without = |one: &Owners, other: &Owners| -> Owners {
         one.iter().copied().filter(|node| !other.contains(node)).collect()
@@ -94,7 +100,9 @@ fn change(slot: Slot, present: &Owners, wanted: &Owners) -> Option<(usize, Chang
     is_change.then(|| (wanted.len().saturating_sub(present.len()), change))
 }
 
-/// Gives each change its place among those of equal need: how far its first recipient (or, when only the primary changes, the new primary) is through all it gets.
+/// Sets the secondary sort key of each change: its relative position among the equally urgent
+/// changes for the same recipient. The recipient is the first added owner, or the new primary if no
+/// owner is added.
 fn spread(keyed: &mut [((usize, u64), Change)]) {
     let recipient = |change: &Change| {
         let node = change.add.first().copied().or(change.primary);

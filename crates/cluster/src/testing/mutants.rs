@@ -1,11 +1,13 @@
-//! Rules that can be taken out one at a time, so that tests and the simulator are seen to miss them.
+//! Protocol rules that can be disabled one at a time, to verify that the tests and the simulator
+//! detect their absence.
 //!
-//! Only builds with `--cfg ringhold_mutants` have them; in every other one [`without`] is false at compile time. What misses which
-//! rule is in docs/design/simulation.md, "Mutants".
+//! Rules can be disabled only in builds with `--cfg ringhold_mutants`. In other builds, [`without`]
+//! is false at compile time. docs/design/simulation.md, "Mutants", lists which test detects which
+//! rule.
 
 macro_rules! rules {
     ($($(#[$doc:meta])+ $rule:ident,)+) => {
-        /// A rule of the protocol.
+        /// A protocol rule that mutation tests can disable.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Rule {
             $($(#[$doc])+ $rule,)+
@@ -13,94 +15,96 @@ macro_rules! rules {
 
         #[cfg(ringhold_mutants)]
         impl Rule {
-            /// All of them.
+            /// Every rule.
             pub const ALL: &[Self] = &[$(Self::$rule),+];
         }
     };
 }
 
 rules! {
-    /// A new primary waits until what was granted to the old one has run out.
+    /// A new primary waits until the leases granted to the old primary have expired.
     Fence,
-    /// A read needs the lease of every required member.
+    /// A read requires a lease from every required member.
     ReadLease,
-    /// A read lease counts only when the map is as new as its grantor's.
+    /// A read lease is valid only if the holder's map is at least as new as the grantor's.
     LeaseIdx,
-    /// While shards learn of a map, and how long their fences are, nothing is granted.
+    /// No lease is granted while the shards receive a new map and their fence deadlines.
     FenceOrder,
-    /// A map counts as applied once every shard acts on it.
+    /// A map counts as applied only once every shard uses it.
     AppliedByShards,
-    /// A member is required from the proposal of its addition on.
+    /// A member becomes required as soon as its addition is proposed.
     PendingAdditions,
-    /// A reply waits until what it tells is on every required member.
+    /// A reply waits until the state that it reveals is on every required member.
     OutputGate,
-    /// A read that saw an eviction, or the end of a time to live, waits for it.
+    /// A read that observed an eviction or an expiry waits until that removal is replicated.
     EvictionGate,
-    /// Nothing is changed in a slot while something of it is lent.
+    /// A slot is not modified while a hot-key lease on it is outstanding.
     Loans,
-    /// Evictions are made only by a serving primary.
+    /// Only a serving primary evicts entries.
     EvictionPhase,
-    /// A suspect counts until its removal is committed.
+    /// A suspected member stays required until its removal is committed.
     SuspectCounts,
     /// A write that may have been executed is never redirected.
     InDoubt,
-    /// A new primary takes over the longest log.
+    /// A new primary adopts the longest log.
     LongestLog,
-    /// A backup that learned of an epoch takes nothing of older ones.
+    /// A backup that has seen an epoch rejects messages from older epochs.
     Sealing,
-    /// A transfer ends with the operations after the commit.
+    /// A transfer ends by sending the operations after the commit point.
     TransferTail,
-    /// A hole in a transfer voids it.
+    /// A gap in a transfer invalidates it.
     TransferHole,
-    /// An acknowledgement counts in its session only.
+    /// An acknowledgment is valid only in its own session.
     SessionIds,
-    /// A transfer ends the stint that it began in.
+    /// A transfer completes only under the transfer id that it started with.
     Stints,
-    /// An older map changes no role that a newer primary gave.
+    /// An older map does not change a role that a newer primary assigned.
     AuthVer,
-    /// Versions are of the clock: those of a slot that begins anew are greater than all before.
+    /// Versions derive from the clock, so a reset slot's versions exceed all earlier ones.
     VersionClock,
-    /// A restarted process is another member.
+    /// A restarted process is a new member.
     NewIncarnation,
-    /// A process registers only after the incarnation that it knows of.
+    /// A registration must name the node's latest incarnation.
     RegisterAfter,
-    /// Nothing is answered without a metadata lease where slots may be reset.
+    /// If slots can be reset automatically, no request is served without a metadata lease.
     MetaLease,
-    /// Who does not answer is suspected, though it is heard.
+    /// A peer that does not reply is suspected, even if its own messages arrive.
     RoundTrip,
-    /// Silence before a member was known is none of its.
+    /// Time before a member was known does not count toward its failure timeout.
     ClocksAfresh,
-    /// A member accuses only while the metadata leader answers it.
+    /// A member reports failures only while the metadata leader is replying to it.
     RightToAccuse,
-    /// An accusation of a member that is heard is held, and those who suspect are counted.
+    /// A failure report against a responsive member is held while the suspicions on both sides are
+    /// counted.
     Arbitration,
-    /// So is one by the leader's own member, though the leader does not hear the accused.
+    /// A report by the leader's own member is also held, even if the suspect is unresponsive.
     LeaderHold,
-    /// So is one right after an election, when the leader has heard hardly anybody.
+    /// A report right after an election is also held, because the leader has received few
+    /// heartbeats.
     ElectionHold,
-    /// An accusation lapses when its accuser suspects no longer.
+    /// A failure report is dropped when its sender withdraws the suspicion.
     AccusationLapse,
-    /// A leader that others suspect gives way.
+    /// A leader that other members suspect steps down.
     Abdication,
-    /// Many that fall silent together are not declared dead.
+    /// Members that become unresponsive in a mass failure are not declared dead.
     ManySilent,
-    /// Silence counts afresh after that.
+    /// Failure timers restart when a mass failure ends.
     SilenceAfresh,
-    /// A leader that was late itself declares nobody dead.
+    /// A leader that was stalled itself declares no member dead.
     LateLeader,
-    /// What a leader measured counts in its term only.
+    /// A leader's observation of a failure is valid only in its own term.
     TermOnDeath,
-    /// A dead member asks for nothing.
+    /// Commands from a dead member are ignored.
     ByAlive,
-    /// An entry of the metadata log is committed by a majority.
+    /// A metadata log entry commits only once a quorum has it.
     CommitQuorum,
-    /// A leader commits what earlier ones proposed only with an entry of its own term.
+    /// A leader commits entries of earlier terms only together with an entry of its own term.
     CommitOfTerm,
-    /// A vote is on the disk before it is given.
+    /// A vote is durable before it is sent.
     VoteOnDisk,
-    /// Clients that keep values are told what was changed.
+    /// Clients with a near cache are notified of changes.
     ChangesTold,
-    /// A slot that a member begins to serve counts as changed for them.
+    /// A slot that a member starts serving is invalidated in near caches.
     ServingTold,
 }
 
@@ -116,36 +120,37 @@ mod switch {
         static WITHOUT: Cell<Option<Rule>> = const { Cell::new(None) };
     }
 
-    /// Takes one rule out, for what this thread does; `None`: all hold.
+    /// Disables `rule` on this thread. `None` enables all rules.
     pub fn take_out(rule: Option<Rule>) {
         WITHOUT.with(|without| without.set(rule));
     }
 
-    /// Whether the rule is taken out.
+    /// Returns whether `rule` is disabled.
     #[must_use]
     pub fn without(rule: Rule) -> bool {
         WITHOUT.with(|without| without.get() == Some(rule))
     }
 
-    /// Sees that `test`, which passes, fails without `rule`.
+    /// Asserts that `test` passes normally and fails with `rule` disabled.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// If either expectation does not hold.
     pub fn fails_without<T: Fn()>(rule: Rule, test: T) {
         fails(rule, type_name::<T>(), 1, |_| test());
     }
 
-    /// Sees that `run` fails without `rule` for one of the first `seeds_max` seeds.
+    /// Asserts that `run` fails with `rule` disabled for one of the first `seeds_max` seeds.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// If no seed fails, or if the failing seed also fails with the rule enabled.
     pub fn fails_within<T: Fn(u64)>(seeds_max: u64, rule: Rule, run: T) {
         fails(rule, type_name::<T>(), seeds_max, run);
     }
 
-    /// Says what fails as a line of the table that `.ci/mutants` makes. `RINGHOLD_RULES` may name the only rules to try, with commas between.
+    /// Finds a failing seed and prints it as a row of the table that `.ci/mutants` builds.
+    /// `RINGHOLD_RULES` optionally limits the run to a comma-separated list of rules.
     #[expect(clippy::print_stdout, reason = "it is for tests, which report")]
     fn fails(rule: Rule, name: &str, seeds_max: u64, run: impl Fn(u64)) {
         #[expect(clippy::disallowed_methods, reason = "tests have no flags of their own")]
@@ -158,7 +163,7 @@ mod switch {
         let seed = (0..seeds_max).find(is_failing);
         take_out(None);
         let seed = seed.unwrap_or_else(|| panic!("{name} does not miss {rule:?}"));
-        // With the rule in its place it passes, or it has found something else.
+        // The seed must pass with the rule enabled, or the failure has another cause.
         run(seed);
         let seeds = if seeds_max == 1 { "history".to_owned() } else { (seed + 1).to_string() };
         println!("| `{rule:?}` | {seeds} | `{name}` |");
@@ -168,7 +173,7 @@ mod switch {
 #[cfg(ringhold_mutants)]
 pub use switch::{fails_within, fails_without, take_out, without};
 
-/// Whether the rule is taken out.
+/// Always returns false: rules cannot be disabled in this build.
 #[cfg(not(ringhold_mutants))]
 #[inline]
 #[must_use]

@@ -1,12 +1,14 @@
-//! Which nodes hold a copy of each slot.
+//! Chooses the nodes that hold the replicas of each slot.
 //!
-//! 1. *Keep*: everything that may stay stays; what may not (nodes that are no longer eligible, too many copies in a zone, too many in all) goes, from
-//!    those that have most too many.
-//! 2. *Fill*: missing copies go to the first node clockwise that has not reached its target; zones and nodes that must have a copy of
-//!    every slot come first. If the nodes below their target may not hold the slot, another one takes it, and has one too many.
-//! 3. *Move*: nodes above their target give slots to the first node clockwise that is below it. Slots that move anyway go first, then those whose primary
-//!    has to change too, then backups.
-//! 4. *Exchange*: what is left goes along chains (`exchange`).
+//! 1. *Keep* every replica that may stay. Drop those on ineligible nodes and those beyond the
+//!    per-zone or total limit, starting with the nodes that have the largest surplus.
+//! 2. *Fill* each missing replica with the first node clockwise that is below its target. Zones and
+//!    nodes that must hold every slot come first. If no node below its target may hold the slot,
+//!    another node takes it and ends up with a surplus.
+//! 3. *Move* slots from nodes above their target to the first node clockwise that is below its
+//!    target. Slots that move anyway go first, then those whose primary must change too, then
+//!    backups.
+//! 4. *Exchange* the remaining surplus along chains of nodes (`augmenting_paths`).
 
 use alloc::vec::Vec;
 
@@ -16,27 +18,27 @@ use super::unfilled::OpenRing;
 use crate::augmenting_paths::{Cost, Exchange, even_out};
 use crate::owners::{NodeIdx, Owners};
 
-/// The copies of all slots while they are placed.
+/// The replica assignment of all slots during placement.
 pub(super) struct Copies<'a> {
     task: &'a Task<'a>,
-    /// The owners of each slot, the pinned ones first.
+    /// The owners of each slot, pinned owners first.
     pub(super) owners: Vec<Owners>,
-    /// The unpinned copies of each node.
+    /// Number of unpinned replicas on each node.
     load: Vec<u64>,
-    /// And how many they are to be.
+    /// Target number of unpinned replicas on each node.
     target: Vec<u64>,
 }
 
-/// Which copies are moved in one pass over all slots.
+/// The replicas that one pass over all slots may move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pass {
-    /// Those on a node that did not have the slot before.
+    /// Replicas on a node that did not hold the slot before.
     Newcomers,
-    /// Primaries whose node has more than the first bound, to nodes that have less than the second.
+    /// Primaries, from nodes above the first bound to nodes below the second.
     Primaries(Bound, Bound),
-    /// Backups.
+    /// Backup replicas.
     Backups,
-    /// All.
+    /// Any replica.
     All,
 }
 
@@ -50,7 +52,7 @@ const PASSES: [Pass; 6] = [
 ];
 
 impl<'a> Copies<'a> {
-    /// What may stay of what there is.
+    /// Creates the assignment from the current replicas that may stay.
     pub(super) fn kept(task: &'a Task<'a>, target: Vec<u64>) -> Self {
         let held = |(before, pins): (&Owners, &Owners)| {
             pins.iter().chain(before.iter()).copied().collect()
@@ -75,7 +77,7 @@ impl<'a> Copies<'a> {
         copies
     }
 
-    /// Gives every slot its copies, and every node its target.
+    /// Gives every slot its full number of replicas and brings every node to its target.
     pub(super) fn place(&mut self, primaries: &mut Primaries) {
         self.fill(primaries);
         for pass in PASSES {
@@ -89,14 +91,15 @@ impl<'a> Copies<'a> {
         even_out(self, self.task.candidates.len(), Cost::Any);
     }
 
-    /// A copy of `slot` that cannot stay, if there is one: of the node that gave up the `last` one while that has too many, so that neighbours stay together.
+    /// Returns an owner of `slot` that must be dropped, if any. Prefers `last`, the node dropped
+    /// most recently, while it has a surplus, so that adjacent slots stay together.
     fn victim(&self, slot: usize, last: Option<NodeIdx>) -> Option<NodeIdx> {
         let (owners, candidates) = (&self.owners[slot], self.task.candidates);
         let unpinned = || owners.iter().copied().skip(self.task.pins[slot].len());
         let is_crowded = |node: &NodeIdx| {
             candidates.copies_in(owners, candidates.zones[node.index()]) > candidates.per_zone
         };
-        // Of equals the last: the first is the primary.
+        // Ties go to the last owner, which spares the primary.
         let too_many = |node: &NodeIdx| {
             let load = self.load[node.index()] + self.task.slots();
             let goes_on = Some(*node) == last && self.surplus(*node) > 0;
@@ -120,7 +123,8 @@ impl<'a> Copies<'a> {
             while self.owners[slot].len() < candidates.replicas {
                 let owners = &self.owners[slot];
                 if primaries.of[slot].is_none() {
-                    // Decided at once, so that the copy can go to a node that lacks primaries when its other owners do not.
+                    // Choose the primary now, so that the new replica can go to a node that needs
+                    // primaries if no existing owner does.
                     let lacks = |node: &NodeIdx| primaries.is_below(*node, Bound::Floor);
                     primaries.set(slot, owners.iter().copied().find(lacks));
                 }
@@ -152,7 +156,7 @@ impl<'a> Copies<'a> {
         }
     }
 
-    /// A node that has to own this slot because it, or its zone, has to own all.
+    /// Returns a node that must own this slot because the node or its zone must hold every slot.
     fn must_join(
         &self,
         (nodes, zones): &(Vec<NodeIdx>, Vec<usize>),
@@ -166,7 +170,8 @@ impl<'a> Copies<'a> {
         node.or_else(|| zones.iter().find_map(in_zone))
     }
 
-    /// The nodes that are to hold every slot, and the zones that are to hold as many copies of each as they may.
+    /// Returns the nodes that must hold every slot, and the zones that must hold their maximum
+    /// number of replicas of every slot.
     fn everywhere(&self) -> (Vec<NodeIdx>, Vec<usize>) {
         let (candidates, slots) = (self.task.candidates, self.task.slots());
         let mut zone_targets = alloc::vec![0; candidates.zone_count];
@@ -179,7 +184,8 @@ impl<'a> Copies<'a> {
         (nodes.map(NodeIdx::at).collect(), zones.collect())
     }
 
-    /// A node for a slot that no node below its target may hold; of a zone without room only when pinned owners leave no other.
+    /// Returns a fallback node for a slot that no node below its target may hold. Exceeds the
+    /// per-zone limit only if pinned owners leave no other choice.
     fn beyond_bounds(&self, position: u64, owners: &Owners) -> Option<NodeIdx> {
         let (points, candidates) = (self.task.points, self.task.candidates);
         points
@@ -272,7 +278,8 @@ impl Exchange for Copies<'_> {
         found: &mut Vec<NodeIdx>,
     ) {
         let candidates = self.task.candidates;
-        // Slots that may go to anybody at this cost, and how many of them have no room in each zone.
+        // Collect the slots that may go to any node at this cost, and count how many of them are at
+        // the limit in each zone.
         let mut open = Vec::new();
         let mut crowded = alloc::vec![0; candidates.zone_count];
         for &slot in slots {

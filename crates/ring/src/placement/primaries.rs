@@ -1,8 +1,10 @@
-//! Which owner of each slot is its primary.
+//! Chooses the primary among the owners of each slot.
 //!
-//! The present primary stays if it still owns the slot and its node has no more primaries than its share rounded up. A slot without one takes the first
-//! owner that has too few. Then what is uneven is handed from owner to owner, directly and along chains (`exchange`). Shares are bounds from below and
-//! above, not exact targets: any number in between is as good, and the theorem behind it (see `share`) promises no more.
+//! The current primary stays if it still owns the slot and its node does not exceed its rounded-up
+//! share of primaries. A slot without a primary takes the first owner that has too few. The
+//! remaining imbalance is fixed by passing the role between owners, directly and along chains
+//! (`augmenting_paths`). Shares are lower and upper bounds rather than exact targets: any count
+//! between them is equally good, and the underlying theorem (see `quota`) guarantees nothing more.
 
 use alloc::vec::Vec;
 
@@ -10,20 +12,20 @@ use super::Task;
 use crate::augmenting_paths::{Cost, Exchange, even_out};
 use crate::owners::{NodeIdx, Owners};
 
-/// One of the two bounds on a node's primaries.
+/// A bound on the number of primaries of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Bound {
-    /// At least its share rounded down.
+    /// The lower bound: the share rounded down.
     Floor,
-    /// At most its share rounded up.
+    /// The upper bound: the share rounded up.
     Ceil,
 }
 
-/// The primaries of all slots while they are placed.
+/// The primary assignment of all slots during placement.
 pub(super) struct Primaries {
-    /// The primary of each slot, where it has one.
+    /// The primary of each slot, if one has been chosen.
     pub(super) of: Vec<Option<NodeIdx>>,
-    /// The slots whose primary is pinned; they do not count.
+    /// Whether each slot's primary is pinned. Pinned primaries do not count toward `load`.
     is_pinned: Vec<bool>,
     load: Vec<u64>,
     floor: Vec<u64>,
@@ -31,7 +33,8 @@ pub(super) struct Primaries {
 }
 
 impl Primaries {
-    /// The primaries there are and, for each node, how many it has and how many it must and may have.
+    /// Creates the assignment from the current primaries, with each node's count, lower bound and
+    /// upper bound.
     pub(super) fn new(task: &Task<'_>, load: Vec<u64>, floor: Vec<u64>, ceil: Vec<u64>) -> Self {
         let is_pinned: Vec<bool> = task.pins.iter().map(|pins| !pins.is_empty()).collect();
         let present = task.leaders.iter().zip(&task.pins);
@@ -39,12 +42,12 @@ impl Primaries {
         Self { of, is_pinned, load, floor, ceil }
     }
 
-    /// Whether `node` has less than that.
+    /// Returns whether `node` has fewer primaries than `bound`.
     pub(super) fn is_below(&self, node: NodeIdx, bound: Bound) -> bool {
         self.load[node.index()] < self.bound(bound)[node.index()]
     }
 
-    /// Whether `node` has more than that.
+    /// Returns whether `node` has more primaries than `bound`.
     pub(super) fn is_above(&self, node: NodeIdx, bound: Bound) -> bool {
         self.load[node.index()] > self.bound(bound)[node.index()]
     }
@@ -56,7 +59,7 @@ impl Primaries {
         }
     }
 
-    /// Makes `node` the primary of a slot whose primary is not pinned.
+    /// Sets or clears the primary of an unpinned slot.
     pub(super) fn set(&mut self, slot: usize, node: Option<NodeIdx>) {
         if let Some(old) = core::mem::replace(&mut self.of[slot], node) {
             self.load[old.index()] -= 1;
@@ -66,7 +69,7 @@ impl Primaries {
         }
     }
 
-    /// Gives every slot a primary among its `owners`, and every node its share.
+    /// Gives every slot a primary from its `owners` and brings every node within its bounds.
     pub(super) fn place(&mut self, task: &Task<'_>, owners: &[Owners]) {
         for (slot, owners) in owners.iter().enumerate() {
             if self.of[slot].is_some_and(|node| !owners.contains(&node)) {
@@ -94,7 +97,7 @@ impl Primaries {
     }
 }
 
-/// Primaries handed from nodes above one bound to nodes below another.
+/// One balancing stage, which passes primaries from nodes above one bound to nodes below another.
 struct Stage<'a> {
     primaries: &'a mut Primaries,
     task: &'a Task<'a>,
@@ -104,7 +107,7 @@ struct Stage<'a> {
 }
 
 impl Stage<'_> {
-    /// Hands over directly whatever can be.
+    /// Makes every possible direct hand-over.
     fn hand_over(&mut self, cost: Cost) {
         for &(_, slot) in &self.task.order {
             let Some(from) = self.primaries.of[slot] else { continue };

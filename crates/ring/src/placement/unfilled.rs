@@ -1,7 +1,8 @@
-//! The part of the ring that still takes something: the points of *open* nodes.
+//! The ring restricted to *open* nodes: those that are still below their target.
 //!
-//! Nodes close one after another as they get their targets. The points are copied anew whenever half of the nodes have closed, so that a walk passes about
-//! as many closed nodes as open ones, and all copying together costs two passes over the points.
+//! A node closes when it reaches its target. The point list is rebuilt whenever half of its nodes
+//! have closed, so a walk passes about as many closed nodes as open ones, and all rebuilds together
+//! cost two passes over the points.
 
 use alloc::vec::Vec;
 
@@ -9,16 +10,16 @@ use crate::node::Candidates;
 use crate::owners::{NodeIdx, Owners};
 use crate::points::Points;
 
-/// The points of the nodes that are open.
+/// The ring points of the open nodes.
 pub(super) struct OpenRing {
     points: Points,
     is_open: Vec<bool>,
-    /// Open nodes now, and when the points were copied.
+    /// Number of open nodes now, and at the last rebuild of `points`.
     open: usize,
     copied: usize,
-    /// Open nodes of each zone.
+    /// Number of open nodes in each zone.
     by_zone: Vec<usize>,
-    /// The zones that have any.
+    /// Zones with at least one open node.
     zones: Vec<usize>,
 }
 
@@ -40,7 +41,7 @@ impl OpenRing {
         Self { points, is_open, open, copied: open, by_zone, zones }
     }
 
-    /// Closes `node`, if it is open.
+    /// Closes `node` if it is open.
     pub(super) fn close(&mut self, candidates: &Candidates<'_>, node: NodeIdx) {
         if !core::mem::replace(&mut self.is_open[node.index()], false) {
             return;
@@ -58,14 +59,16 @@ impl OpenRing {
         }
     }
 
-    /// The first open node clockwise from `position` that may stand beside `others`.
+    /// Returns the first open node clockwise from `position` that may own a slot together with
+    /// `others`.
     pub(super) fn first(
         &self,
         candidates: &Candidates<'_>,
         position: u64,
         others: &Owners,
     ) -> Option<NodeIdx> {
-        // A walk all around that finds nothing is long: few zones are asked first. With more zones than owners one has no owner.
+        // A walk that finds nothing circles the whole ring, so check the zones first if there are
+        // few. With more zones than owners, some zone always has capacity.
         let has_room = |&zone: &usize| candidates.copies_in(others, zone) < candidates.per_zone;
         if self.zones.len() <= others.len() && !self.zones.iter().any(has_room) {
             return None;
@@ -74,7 +77,7 @@ impl OpenRing {
         self.points.first(position, fits)
     }
 
-    /// The same, of nodes in `zone` alone.
+    /// Like `first`, but considers only nodes in `zone`.
     pub(super) fn first_in(
         &self,
         candidates: &Candidates<'_>,
