@@ -59,22 +59,22 @@ pub enum RingError {
 impl fmt::Display for RingError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::DuplicateNode { name } => write!(f, "two nodes are called `{name}`"),
-            Self::UnknownNode { name } => write!(f, "no node is called `{name}`"),
+            Self::DuplicateNode { name } => write!(f, "duplicate node name `{name}`"),
+            Self::UnknownNode { name } => write!(f, "unknown node `{name}`"),
             Self::UnknownIndex { node, nodes } => {
-                write!(f, "owner {node} is none of the {nodes} nodes")
+                write!(f, "owner index {node} is out of range for {nodes} nodes")
             }
-            Self::WeightOutOfRange { weight } => write!(f, "weight {weight} is not 0.01 to 100"),
+            Self::WeightOutOfRange { weight } => write!(f, "weight {weight} is out of range: it must be 0.01 to 100"),
             Self::NameLen { len, max } => {
-                write!(f, "a node's name has {len} bytes, not 1 to {max}")
+                write!(f, "node name is {len} bytes long: it must be 1 to {max} bytes")
             }
-            Self::ZoneLen { len, max } => write!(f, "a zone's name has {len} bytes, over {max}"),
-            Self::TooManyNodes { count, max } => write!(f, "{count} nodes, at most {max}"),
+            Self::ZoneLen { len, max } => write!(f, "zone name is {len} bytes long: the limit is {max} bytes"),
+            Self::TooManyNodes { count, max } => write!(f, "too many nodes: {count} (the limit is {max})"),
             Self::ReplicasOutOfRange { replicas, max } => {
-                write!(f, "{replicas} replicas, not 1 to {max}")
+                write!(f, "replica count {replicas} is out of range: it must be 1 to {max}")
             }
-            Self::SlotCount { len } => write!(f, "owners of {len} slots, not of each slot"),
-            Self::Empty => f.write_str("there is no node to place slots on"),
+            Self::SlotCount { len } => write!(f, "expected one owner list per slot, got {len}"),
+            Self::Empty => f.write_str("no eligible node to place slots on"),
         }
     }
 }

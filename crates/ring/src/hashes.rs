@@ -69,7 +69,8 @@ impl Hash for Jump {
             #[expect(
                 clippy::cast_possible_truncation,
                 clippy::cast_sign_loss,
-                reason = "as published: positive, and far beyond the number of nodes at most"
+                reason = "as in the published algorithm: the value is positive, and a huge one only \
+                     ends the loop"
             )]
             let jumped = ((node + 1) as f64 * scale) as u64;
             next = jumped;

@@ -151,9 +151,9 @@ mod switch {
 
     /// Finds a failing seed and prints it as a row of the table that `.ci/mutants` builds.
     /// `RINGHOLD_RULES` optionally limits the run to a comma-separated list of rules.
-    #[expect(clippy::print_stdout, reason = "it is for tests, which report")]
+    #[expect(clippy::print_stdout, reason = "test-only code that prints a report")]
     fn fails(rule: Rule, name: &str, seeds_max: u64, run: impl Fn(u64)) {
-        #[expect(clippy::disallowed_methods, reason = "tests have no flags of their own")]
+        #[expect(clippy::disallowed_methods, reason = "tests cannot take their own flags")]
         let wanted = std::env::var("RINGHOLD_RULES").unwrap_or_default();
         if !wanted.is_empty() && !wanted.split(',').any(|name| name == format!("{rule:?}")) {
             return;
@@ -162,7 +162,7 @@ mod switch {
         let is_failing = |seed: &u64| catch_unwind(AssertUnwindSafe(|| run(*seed))).is_err();
         let seed = (0..seeds_max).find(is_failing);
         take_out(None);
-        let seed = seed.unwrap_or_else(|| panic!("{name} does not miss {rule:?}"));
+        let seed = seed.unwrap_or_else(|| panic!("{name} does not fail with {rule:?} disabled"));
         // The seed must pass with the rule enabled, or the failure has another cause.
         run(seed);
         let seeds = if seeds_max == 1 { "history".to_owned() } else { (seed + 1).to_string() };
