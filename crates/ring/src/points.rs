@@ -1,12 +1,20 @@
-//! The ring: points of nodes on the circle of 64-bit numbers, and the walk clockwise from a slot.
+//! The hash ring: node points on a circle of 64-bit numbers, and the clockwise walk from a slot.
 //!
-//! Consistent hashing after Karger et al., "Consistent Hashing and Random Trees" (STOC 1997): a node has many points, a slot one position, and the
-//! nodes met clockwise from there are its natural owners. The hash is fixed for ever, since all nodes must see one ring: the name's FNV-1a hash
-//! (64 bits; Fowler, Noll, Vo) seeds `SplitMix64`, whose outputs are the node's points 0, 1, 2 …; a slot's position is the first output for the number of the
-//! first slot of its run. A *run* is some neighbouring slots that stand at one place, so that one node gets them together: clients of the Redis Cluster protocol keep
-//! a list of the ranges that each node has. There are [`RUNS_PER_NODE`] for each node, so that a node has many neighbours all the same.
-//! A node has 64 points for each whole weight, one at least; when all together would be more than [`POINTS_MAX`], each has half as many, or a
-//! quarter, and so on. Points beyond the first few are only there to spread neighbours: the shares of nodes are held by counting, not by points.
+//! This is consistent hashing as in Karger et al., "Consistent Hashing and Random Trees" (STOC
+//! 1997). A node has many points and a slot has one position, and the first nodes clockwise from
+//! that position are the slot's natural owners.
+//!
+//! The hash must never change, because all nodes must compute the same ring. The 64-bit FNV-1a hash
+//! (Fowler, Noll, Vo) of a node's name seeds `SplitMix64`, whose outputs are the node's points. A
+//! slot's position is the first output when the seed is the number of the first slot in its run.
+//!
+//! A *run* is a group of adjacent slots that share a position and so go to the same node. Runs help
+//! Redis Cluster clients, which store a list of slot ranges per node. There are at least
+//! [`RUNS_PER_NODE`] runs per node, so each node still shares slots with many others.
+//!
+//! A node has 64 points per unit of weight, and at least one. If the total would exceed
+//! [`POINTS_MAX`], the counts are halved until it fits. The extra points only vary a node's
+//! neighbors: shares are enforced by counting, not by points.
 
 use alloc::vec::Vec;
 
@@ -17,23 +25,25 @@ use crate::error::RingError;
 use crate::node::{self, Candidates, Node};
 use crate::owners::{NodeIdx, Owners};
 
-/// Points of a node of weight 1, before they are halved.
+/// Number of points of a node with weight 1, before any halving.
 pub const POINTS_PER_WEIGHT: u64 = 64;
-/// The most points of all nodes together, beyond one for each node: sorting them takes some milliseconds.
+/// Maximum total number of points, unless one point per node exceeds it. Sorting this many takes a
+/// few milliseconds.
 pub const POINTS_MAX: u64 = 1 << 16;
 
-/// Runs of slots for each node, at least: when a node dies, about so many others take over its slots.
+/// Minimum number of slot runs per node. When a node dies, about this many others take over its
+/// slots.
 pub const RUNS_PER_NODE: usize = 8;
 
-/// A point: where it is, and whose (as a rank).
+/// A ring position and the rank of the node that owns it.
 type Point = (u64, NodeIdx);
 
-/// The points of some nodes, in order around the circle.
+/// The points of a set of nodes, sorted by position.
 #[derive(Clone, Debug)]
 pub(crate) struct Points(Vec<Point>);
 
 impl Points {
-    /// The points of all candidates.
+    /// Computes the points of all candidates.
     pub(crate) fn of(candidates: &Candidates<'_>) -> Self {
         let counts = |shift: u32| {
             let count = move |&weight: &u64| ((weight * POINTS_PER_WEIGHT / 100) >> shift).max(1);
@@ -50,17 +60,18 @@ impl Points {
         Self(points)
     }
 
-    /// A number that differs from one set of points to another.
+    /// Returns a fingerprint of the set of points.
     pub(crate) fn digest(&self) -> u64 {
         self.0.iter().fold(0, |digest, point| digest ^ point.0)
     }
 
-    /// The points of the nodes that `keeps` says yes to.
+    /// Returns the points of the nodes that satisfy `keeps`.
     pub(crate) fn only(&self, keeps: impl Fn(NodeIdx) -> bool) -> Self {
         Self(self.0.iter().filter(|point| keeps(point.1)).copied().collect())
     }
 
-    /// The first node clockwise from `position` that `fits` says yes to. Cost: a binary search, and one call for each point passed.
+    /// Returns the first node clockwise from `position` that satisfies `fits`. Costs a binary
+    /// search plus one call per point visited.
     pub(crate) fn first(&self, position: u64, fits: impl Fn(NodeIdx) -> bool) -> Option<NodeIdx> {
         let start = self.0.partition_point(|point| point.0 < position);
         let (before, after) = self.0.split_at(start);
@@ -68,23 +79,27 @@ impl Points {
     }
 }
 
-/// Where a run is on the ring that begins with `slot`.
+/// Returns the ring position of the run that starts at `slot`.
 #[must_use]
 pub fn position(slot: Slot) -> u64 {
     Prng::new(u64::from(slot.number())).next_u64()
 }
 
-/// The length of a run when `slots` slots are placed on `nodes` nodes: a power of two, so that runs are halved, and never cut elsewhere, when there are more nodes.
+/// Returns the run length for `slots` slots on `nodes` nodes. It is a power of two, so adding nodes
+/// only ever splits runs in half.
 pub(crate) fn run_len(slots: usize, nodes: usize) -> usize {
     1 << (slots / (RUNS_PER_NODE * nodes)).checked_ilog2().unwrap_or(0)
 }
 
-/// The natural owners of `slot`: the first distinct nodes clockwise, of distinct zones as long as there are enough. Bounds on load, present owners and overrides
-/// are not looked at: with them it is [`place`](crate::placement::place) that decides. Cost: that of making the ring.
+/// Returns the natural owners of `slot`: the first distinct nodes clockwise, in distinct zones
+/// where possible.
+///
+/// Unlike [`place`](crate::placement::place), this ignores load bounds, current owners and
+/// overrides. It builds the ring on every call.
 ///
 /// # Errors
 ///
-/// As [`place`](crate::placement::place).
+/// The same as [`place`](crate::placement::place).
 pub fn natural_owners(nodes: &[Node<'_>], replicas: u8, slot: Slot) -> Result<Owners, RingError> {
     node::check(nodes)?;
     node::check_replicas(replicas)?;
@@ -102,7 +117,7 @@ pub fn natural_owners(nodes: &[Node<'_>], replicas: u8, slot: Slot) -> Result<Ow
     Ok(candidates.to_nodes(&owners))
 }
 
-/// FNV-1a, 64 bits.
+/// Computes the 64-bit FNV-1a hash.
 fn fnv1a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| {
         (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)

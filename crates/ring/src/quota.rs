@@ -1,19 +1,23 @@
-//! How many copies and how many primaries each node is to have.
+//! Computes each node's target number of replicas and primaries.
 //!
-//! A node's share is proportional to its weight, unless that is more than it can have: a node holds a slot once, and a zone holds at most
-//! [`per_zone`](Candidates::per_zone) copies of a slot. What is cut off there is shared among the others, again by weight ("water filling").
-//! So balance yields to distinct nodes and distinct zones, never the reverse, and only by what they leave no room for.
+//! A node's share is proportional to its weight, subject to two caps: a node holds a slot at most
+//! once, and a zone holds at most [`per_zone`](Candidates::per_zone) replicas of a slot. The excess
+//! is redistributed by weight among the other nodes (water filling). Distinct nodes and zones
+//! therefore take priority over balance, and balance suffers only as far as the caps require.
 //!
-//! A share is a fraction; a node gets it rounded down or up. Which of the two is decided by what it holds, so that rounding moves nothing that could stay.
-//! Primaries are shared by weight without any cut: a node has its share of them in any placement of copies that keeps the shares of copies,
-//! since each copy can be the primary for its part of a slot (fractions exist, so whole numbers do: the flow is integral).
+//! A share is a fraction that is rounded down or up. The direction depends on the node's current
+//! holdings, so rounding never moves a replica that could stay.
+//!
+//! Primaries are shared by weight without caps. Any placement that respects the replica shares also
+//! allows the primary shares: a fractional solution exists, in which each replica is primary for
+//! part of its slot, so an integer solution exists by the integrality of flows.
 
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
 use crate::node::Candidates;
 
-/// A share rounded down and up.
+/// A fractional share, rounded down and up.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Share {
     pub(crate) floor: u64,
@@ -21,14 +25,14 @@ pub(crate) struct Share {
 }
 
 impl Share {
-    /// `numerator / denominator`, which is not 0.
+    /// Returns the share `numerator / denominator`. The denominator must not be 0.
     fn of(numerator: u64, denominator: u64) -> Self {
         let floor = numerator / denominator;
         Self { floor, ceil: floor + u64::from(!numerator.is_multiple_of(denominator)) }
     }
 }
 
-/// The shares of all copies of `slots` slots, and which zones have as many as they can have.
+/// Returns each node's share of the replicas of `slots` slots, and whether each zone is at its cap.
 pub(crate) fn of_copies(candidates: &Candidates<'_>, slots: u64) -> (Vec<Share>, Vec<bool>) {
     let zone_max = slots * candidates.per_zone as u64;
     let count = candidates.len();
@@ -45,7 +49,7 @@ pub(crate) fn of_copies(candidates: &Candidates<'_>, slots: u64) -> (Vec<Share>,
     }
 }
 
-/// The shares once it is known which zones have all they can have.
+/// Computes the shares once the zones at their cap are known.
 fn shares(candidates: &Candidates<'_>, is_full: &[bool], open: Level, slots: u64) -> Vec<Share> {
     let in_zone = |zone: usize| -> Vec<usize> {
         (0..candidates.len()).filter(|&rank| candidates.zones[rank] == zone).collect()
@@ -64,13 +68,13 @@ fn shares(candidates: &Candidates<'_>, is_full: &[bool], open: Level, slots: u64
     (0..candidates.len()).map(share).collect()
 }
 
-/// The shares of the primaries of `slots` slots.
+/// Returns each node's share of the primaries of `slots` slots.
 pub(crate) fn of_primaries(candidates: &Candidates<'_>, slots: u64) -> Vec<Share> {
     let total = candidates.weights.iter().sum::<u64>().max(1);
     candidates.weights.iter().map(|weight| Share::of(slots * weight, total)).collect()
 }
 
-/// How high the water stands: a node of weight `w` has `min(amount · w / weight, node_max)`.
+/// A water-filling level: a node of weight `w` gets `min(amount · w / weight, node_max)`.
 #[derive(Clone, Copy, Debug)]
 struct Level {
     amount: u64,
@@ -79,7 +83,7 @@ struct Level {
 }
 
 impl Level {
-    /// `amount` poured over nodes of which none takes more than `node_max`.
+    /// Distributes `amount` by weight over the nodes in `ranks`, with at most `node_max` each.
     fn of(candidates: &Candidates<'_>, ranks: &[usize], amount: u64, node_max: u64) -> Self {
         let mut weights: Vec<u64> = ranks.iter().map(|&rank| candidates.weights[rank]).collect();
         weights.sort_unstable_by_key(|&weight| Reverse(weight));
@@ -94,7 +98,7 @@ impl Level {
         level
     }
 
-    /// Whether a node of this weight stays below the most that it can have.
+    /// Returns whether a node of this weight stays below `node_max`.
     fn is_within(self, weight: u64) -> bool {
         self.amount * weight < self.node_max * self.weight
     }
@@ -107,7 +111,7 @@ impl Level {
         }
     }
 
-    /// Marks the zones of `open` nodes that reach `zone_max`; says whether there were any.
+    /// Marks the zones of `open` nodes that reach `zone_max`, and returns whether any was marked.
     fn fill_zones(
         self,
         candidates: &Candidates<'_>,
@@ -132,26 +136,29 @@ impl Level {
     }
 }
 
-/// What nodes are to hold, and what they hold.
+/// The inputs for rounding shares to integer targets.
 pub(crate) struct Rounding<'a> {
-    /// The shares of everything, pinned or not.
+    /// Each node's share of the total, including pinned items.
     pub(crate) shares: &'a [Share],
-    /// What each holds now, without what is pinned.
+    /// Each node's current count, excluding pinned items.
     pub(crate) held: &'a [u64],
-    /// What is to be held in all, without what is pinned.
+    /// The total to distribute, excluding pinned items.
     pub(crate) total: u64,
-    /// What is pinned: so much may be missing from the shares, wherever it is missing already.
+    /// Number of pinned items. The targets may fall short of the shares by this much in total, on
+    /// nodes that are already short.
     pub(crate) pinned: u64,
-    /// The zone of each.
+    /// Zone of each node.
     pub(crate) zones: &'a [usize],
-    /// The most that each zone can have.
+    /// Maximum count for each zone.
     pub(crate) zone_max: &'a [u64],
-    /// The least that each zone is to have: the same for a zone that must have a copy of every slot, else 0.
+    /// Minimum count for each zone: equal to the maximum if the zone must hold every slot, and 0
+    /// otherwise.
     pub(crate) zone_min: &'a [u64],
 }
 
 impl Rounding<'_> {
-    /// Each node's target: its share rounded so that as little as possible is moved. The sum is `total`, unless what is pinned leaves no room.
+    /// Returns each node's target: its share, rounded to minimize movement. The targets add up to
+    /// `total` unless pinned items prevent it.
     pub(crate) fn targets(&self) -> Vec<u64> {
         let clamp = |(share, &held): (&Share, &u64)| held.clamp(share.floor, share.ceil);
         let mut targets: Vec<u64> = self.shares.iter().zip(self.held).map(clamp).collect();
@@ -170,8 +177,9 @@ impl Rounding<'_> {
         targets
     }
 
-    /// What has to come at least, whatever is rounded up: what lacks to the shares rounded down as far as pins do not stand for it, or what is held beyond those
-    /// rounded up and cannot count.
+    /// Returns a lower bound on the number of new assignments, for any rounding. It is the larger
+    /// of the deficit below the rounded-down shares, less the pinned items, and the part of `total`
+    /// that current holdings cannot cover within the rounded-up shares.
     pub(crate) fn arrivals_min(&self) -> u64 {
         let pairs = || self.shares.iter().zip(self.held);
         let lack: u64 = pairs().map(|(share, &held)| share.floor.saturating_sub(held)).sum();
@@ -179,7 +187,7 @@ impl Rounding<'_> {
         lack.saturating_sub(self.pinned).max(self.total.saturating_sub(of_use))
     }
 
-    /// Rounds down in zones that would have more than they can.
+    /// Rounds targets down in zones that would exceed their maximum.
     fn fit_zones(&self, targets: &mut [u64], zone_sums: &mut [u64]) {
         for (rank, target) in targets.iter_mut().enumerate() {
             let zone = self.zones[rank];
@@ -190,7 +198,8 @@ impl Rounding<'_> {
         }
     }
 
-    /// Takes `excess` off: first what is missing anyway, as far as pinned copies stand for it, then what was rounded up, then evenly.
+    /// Lowers the targets by `excess` in total: first where pinned items cover a deficit, then
+    /// where shares were rounded up, and then evenly.
     fn lower(&self, targets: &mut [u64], zone_sums: &mut [u64], mut excess: u64) {
         let mut spare = self.pinned;
         for (target, &held) in targets.iter_mut().zip(self.held) {
@@ -216,7 +225,7 @@ impl Rounding<'_> {
         }
     }
 
-    /// Adds `lack` where zones have less than `zone_max`.
+    /// Raises the targets by up to `lack` in total, in zones that are below `zone_max`.
     fn raise(&self, targets: &mut [u64], zone_sums: &mut [u64], mut lack: u64, zone_max: &[u64]) {
         for (rank, target) in targets.iter_mut().enumerate() {
             let zone = self.zones[rank];

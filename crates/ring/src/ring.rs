@@ -1,7 +1,8 @@
-//! A ring that stands alone: nodes come and go, keys are located.
+//! A standalone ring that adds and removes nodes and locates keys.
 //!
-//! For whoever needs placement without a cluster around it. Its owners depend on the order in which nodes came and went, as sticky placement must; two rings agree when they saw the same
-//! changes in the same order. In a cluster it is the map that carries the owners, and [`place`] that changes them.
+//! Use it for placement without a cluster. Placement is sticky, so the owners depend on history:
+//! two rings agree if they saw the same changes in the same order. A cluster instead stores the
+//! owners in its map and updates them with [`place`].
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -16,16 +17,15 @@ use crate::owners::{NodeIdx, Owners};
 use crate::placement::{Placement, Request, place};
 use crate::plan::Plan;
 
-/// Nodes, and the owners of each slot among them.
+/// A set of nodes and the owners of each slot.
 #[derive(Clone, Debug)]
 pub struct Ring {
     replicas: u8,
     nodes: Vec<RingNode>,
-    /// One entry for each slot, empty while there is no node.
+    /// The owners of each slot. The lists are empty while the ring has no nodes.
     owners: Vec<Owners>,
 }
 
-/// One node of a ring.
 #[derive(Clone, Debug)]
 struct RingNode {
     name: String,
@@ -41,23 +41,25 @@ impl RingNode {
 }
 
 impl Ring {
-    /// An empty ring that will keep `replicas` copies of each slot, the primary included.
+    /// Creates an empty ring that keeps `replicas` replicas of each slot, including the primary.
     ///
     /// # Errors
     ///
-    /// [`RingError::ReplicasOutOfRange`] unless they are 1 to `REPLICAS_MAX`.
+    /// [`RingError::ReplicasOutOfRange`] unless `replicas` is 1 to `REPLICAS_MAX`.
     pub fn new(replicas: u8) -> Result<Self, RingError> {
         check_replicas(replicas)?;
         let owners = alloc::vec![Owners::NONE; usize::from(SLOTS)];
         Ok(Self { replicas, nodes: Vec::new(), owners })
     }
 
-    /// Adds a node, which gets its share of the slots; `weight` is rounded to hundredths. Says what has to move.
+    /// Adds a node, gives it its share of the slots, and returns the migration plan. `weight` is
+    /// rounded to hundredths.
     ///
     /// # Errors
     ///
-    /// [`RingError::DuplicateNode`], [`RingError::WeightOutOfRange`] unless `weight` is 0.01 to 100, [`RingError::NameLen`], [`RingError::ZoneLen`],
-    /// [`RingError::TooManyNodes`]; the ring is as it was then.
+    /// [`RingError::DuplicateNode`], [`RingError::NameLen`], [`RingError::ZoneLen`],
+    /// [`RingError::TooManyNodes`], or [`RingError::WeightOutOfRange`] unless `weight` is 0.01
+    /// to 100. The ring is unchanged after an error.
     pub fn add_node(&mut self, name: &str, weight: f64, zone: &str) -> Result<Plan, RingError> {
         let in_range = Weight::from_f64(weight).ok_or(RingError::WeightOutOfRange { weight })?;
         Node { name, weight: in_range, zone, is_eligible: true }.check()?;
@@ -75,11 +77,13 @@ impl Ring {
         Ok(plan)
     }
 
-    /// Takes a node out; the others share its slots. Says what has to move, with the node's index of before. The indices of the nodes after it become one less.
+    /// Removes a node, distributes its slots among the others, and returns the migration plan. The
+    /// plan uses the node indices from before the removal. Afterward, the indices of later nodes
+    /// are one lower.
     ///
     /// # Errors
     ///
-    /// [`RingError::UnknownNode`].
+    /// [`RingError::UnknownNode`] if no node has this name.
     pub fn remove_node(&mut self, name: &str) -> Result<Plan, RingError> {
         let found = self.nodes.iter().position(|node| node.name == name);
         let gone = found.ok_or_else(|| RingError::UnknownNode { name: name.into() })?;
@@ -95,27 +99,28 @@ impl Ring {
         Ok(plan)
     }
 
-    /// The owners of the key's slot, the primary first; none while there is no node. Cost: a checksum of the key and one look into a table.
+    /// Returns the owners of the key's slot, primary first, or an empty list if the ring has no
+    /// nodes. Costs one checksum of the key and one table lookup.
     #[inline]
     #[must_use]
     pub fn locate(&self, key: &[u8]) -> &Owners {
         self.owners_of(Slot::of_key(key))
     }
 
-    /// The owners of a slot, the primary first.
+    /// Returns the owners of `slot`, primary first.
     #[inline]
     #[must_use]
     pub fn owners_of(&self, slot: Slot) -> &Owners {
         self.owners.get(slot.index()).unwrap_or(&Owners::NONE)
     }
 
-    /// The name of a node of this ring.
+    /// Returns the name of `node`, or `None` if the index is out of range.
     #[must_use]
     pub fn name(&self, node: NodeIdx) -> Option<&str> {
         self.nodes.get(node.index()).map(|node| node.name.as_str())
     }
 
-    /// The number of nodes.
+    /// Returns the number of nodes.
     #[must_use]
     pub fn node_count(&self) -> usize {
         self.nodes.len()

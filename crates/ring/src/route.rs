@@ -1,21 +1,26 @@
-//! Whom to ask about a slot.
+//! Chooses the node to send a slot's request to.
 
 use crate::owners::NodeIdx;
 
-/// What the asker needs.
+/// The kind of node that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// A write, or a read of the newest state: the primary decides, everybody else forwards.
+    /// A write or an up-to-date read. The primary serves it, and other nodes forward it.
     Primary,
-    /// A read that may be a little old: any owner answers it. The number, for example a counter of requests, chooses where to begin.
+    /// A read that may be slightly stale, which any owner can serve. The number, such as a request
+    /// counter, selects the first owner to try.
     AnyOwner(usize),
 }
 
-/// The node to ask next, or `None` when there is nobody left.
+/// Returns the next node to try, or `None` if none is left.
 ///
-/// `owners` are those of the newest map that the asker has, the primary first; `others` are nodes that own nothing here but forward. `may_ask` says whether a node is reachable and
-/// was not asked in vain already. Owners come first, backups after the primary in their order: a backup that took over, or whose map is newer, saves a hop; any node that answers
-/// knows the way. Cost: one call of `may_ask` for each node passed; no allocation.
+/// `owners` are the slot's owners in the caller's newest map, primary first. `others` are nodes
+/// that do not own the slot but can forward the request. `may_ask` returns whether a node is
+/// reachable and has not already failed this request.
+///
+/// Owners are tried first, in order, because a backup that has taken over or has a newer map saves
+/// a hop. Any node that responds can forward the request. Calls `may_ask` once per node considered
+/// and does not allocate.
 #[must_use]
 pub fn route(
     owners: &[NodeIdx],

@@ -1,4 +1,5 @@
-//! Facts about placement. [`cluster`] has the contract itself, checked after every change; each other file is a part of the domain.
+//! Tests of placement. [`cluster`] checks the placement contract after every change, and each other
+//! module covers one area.
 
 extern crate std;
 

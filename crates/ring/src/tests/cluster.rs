@@ -1,4 +1,4 @@
-//! A cluster as the tests see it: nodes that come and go, owners that follow, and the contract in its own words.
+//! A test cluster whose nodes join and leave, with an independent check of the placement contract.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -12,7 +12,7 @@ use crate::node::Node;
 use crate::owners::{NodeIdx, Owners};
 use crate::placement::{Override, Placement, Request, place_some};
 
-/// One node.
+/// A node of the test cluster.
 #[derive(Clone, Debug)]
 pub(super) struct Member {
     pub(super) name: String,
@@ -25,7 +25,7 @@ pub(super) fn member(name: &str, hundredths: u16, zone: &str) -> Member {
     Member { name: name.into(), hundredths, zone: zone.into(), is_eligible: true }
 }
 
-/// Nodes and the owners of some slots.
+/// A set of nodes and the owners of each slot.
 #[derive(Clone, Debug)]
 pub(super) struct Cluster {
     pub(super) members: Vec<Member>,
@@ -42,7 +42,7 @@ impl Cluster {
         self.members.iter().map(node).collect()
     }
 
-    /// Places the slots anew, checks the contract and adopts the result.
+    /// Runs placement, checks the contract, and adopts the result.
     pub(super) fn settle(&mut self) -> Placement {
         let placement = self.place(&[]);
         self.check(&placement);
@@ -60,7 +60,7 @@ impl Cluster {
         self.settle()
     }
 
-    /// Takes a node out, and forgets it.
+    /// Drains a node and removes it from the list.
     pub(super) fn remove(&mut self, idx: usize) -> Placement {
         self.members[idx].is_eligible = false;
         let placement = self.settle();
@@ -72,7 +72,7 @@ impl Cluster {
         placement
     }
 
-    /// The contract, clause by clause.
+    /// Checks each clause of the placement contract.
     pub(super) fn check(&self, placement: &Placement) {
         let eligible = self.members.iter().filter(|member| member.is_eligible).count();
         let copies = usize::from(self.replicas).min(eligible);
@@ -118,7 +118,7 @@ impl Cluster {
         assert!(placement.primaries.made >= placement.primaries.min, "{:?}", placement.primaries);
     }
 
-    /// Copies and primaries of each node.
+    /// Returns the number of replicas and the number of primaries on each node.
     pub(super) fn loads(&self, owners: &[Owners]) -> [Vec<u64>; 2] {
         let mut loads = [alloc::vec![0; self.members.len()], alloc::vec![0; self.members.len()]];
         for owners in owners {
@@ -128,7 +128,7 @@ impl Cluster {
         loads
     }
 
-    /// The shares of primaries.
+    /// Returns each node's share of the primaries.
     pub(super) fn primary_shares(&self) -> Vec<f64> {
         let weight = |member: &Member| {
             if member.is_eligible { f64::from(member.hundredths) } else { 0.0 }
@@ -138,7 +138,7 @@ impl Cluster {
         self.members.iter().map(share).collect()
     }
 
-    /// The most copies of a slot in one zone: the smallest number with which all fit.
+    /// Returns the smallest per-zone limit at which all replicas of a slot fit.
     pub(super) fn per_zone(&self) -> usize {
         let mut zones: BTreeMap<&str, usize> = BTreeMap::new();
         for member in self.members.iter().filter(|member| member.is_eligible) {
@@ -150,7 +150,7 @@ impl Cluster {
         (1..).find(fits).unwrap_or(copies)
     }
 
-    /// The shares of copies by another way than the crate's: the water level is searched by halving.
+    /// Computes the replica shares independently of the crate, by bisecting on the water level.
     pub(super) fn shares(&self) -> Vec<f64> {
         let slots = self.owners.len() as f64;
         let zone_max = slots * self.per_zone() as f64;
@@ -205,7 +205,7 @@ fn node(member: &Member) -> Node<'_> {
     }
 }
 
-/// The lowest level at which it is enough.
+/// Returns the lowest level that satisfies `is_enough`.
 fn level(slots: f64, is_enough: impl Fn(f64) -> bool) -> f64 {
     let (mut low, mut high) = (0.0, slots + 1.0);
     for _ in 0..64 {
@@ -215,13 +215,13 @@ fn level(slots: f64, is_enough: impl Fn(f64) -> bool) -> f64 {
     high
 }
 
-/// Whether `count` is `share` rounded down or up.
+/// Returns whether `count` is `share` rounded down or up.
 fn is_rounded(count: u64, share: f64) -> bool {
     let count = count as f64;
     (share - 1e-4).floor() <= count && count <= (share + 1e-4).ceil()
 }
 
-/// Slots of `owners` by number.
+/// Returns the slot with this number.
 pub(super) fn slot(number: u16) -> Slot {
     Slot::new(number).expect("a slot")
 }

@@ -1,5 +1,6 @@
-//! The fewest copies that any placement moves, and the fewest primaries that any choice among the placed owners changes: cheapest flows through all slots, far
-//! too slow for use. What `place` does is held against them.
+//! Compares `place` with exact optima: the fewest replica moves of any placement, and the fewest
+//! primary changes given the placed owners. Both are computed as minimum-cost flows over all slots,
+//! which is far too slow for production use.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec::Vec;
@@ -9,7 +10,7 @@ use super::small::{case, each_case};
 use crate::owners::{NodeIdx, Owners};
 use crate::placement::Placement;
 
-/// A network whose cheapest flow is found by shortest augmenting paths (Bellman and Ford).
+/// A flow network, solved for minimum cost with shortest augmenting paths (Bellman-Ford).
 struct Network {
     edges: Vec<Edge>,
     starts: Vec<Vec<usize>>,
@@ -21,7 +22,7 @@ struct Edge {
     cost: i64,
 }
 
-/// What a unit that a node must have is worth: more than all moves together.
+/// Reward for each unit that a node is required to have. It outweighs all moves together.
 const MUST: i64 = 1_000_000;
 
 impl Network {
@@ -36,7 +37,7 @@ impl Network {
         }
     }
 
-    /// The cost of the cheapest flow of `amount` from place 0 to place 1.
+    /// Returns the minimum cost of sending `amount` from vertex 0 to vertex 1.
     fn cost(&mut self, mut amount: i64) -> i64 {
         let mut cost = 0;
         while amount > 0 {
@@ -76,7 +77,8 @@ impl Network {
         (reached[1].expect("there is a placement").0, path)
     }
 
-    /// Lets through `share` of a node, rounded: what it must have, and one more where the share is no whole number.
+    /// Connects a node to the sink with its rounded-down share as required flow, plus one optional
+    /// unit if the share is fractional. Returns the required flow.
     fn rounded(&mut self, from: usize, share: f64) -> i64 {
         let floor = (share + 1e-4).floor();
         #[expect(clippy::cast_possible_truncation, reason = "a number of copies")]
@@ -89,7 +91,8 @@ impl Network {
     }
 }
 
-/// The fewest copies that have to arrive somewhere, from the owners that `before` has. Slots with equal owners are one place with room for all of them.
+/// Returns the minimum number of replicas that must be copied, starting from the owners in
+/// `before`. Slots with the same owners share one vertex.
 pub(super) fn copies_min(before: &Cluster) -> u64 {
     let nodes = before.members.len();
     let eligible = before.members.iter().filter(|member| member.is_eligible).count();
@@ -121,7 +124,7 @@ pub(super) fn copies_min(before: &Cluster) -> u64 {
     u64::try_from(cost).expect("every node gets its share")
 }
 
-/// The fewest slots whose primary changes, from those of `before` to some owner of those that were placed.
+/// Returns the minimum number of primary changes from `before`, given the owners in `placed`.
 pub(super) fn primaries_min(before: &Cluster, placed: &Placement) -> u64 {
     let nodes = before.members.len();
     let pairs = before.owners.iter().zip(&placed.owners);
@@ -158,7 +161,8 @@ fn classes<K: Ord>(slots: impl Iterator<Item = K>) -> BTreeMap<K, i64> {
     classes
 }
 
-/// Adds nodes one by one; after each, takes out each in turn. Every change is held against the flows.
+/// Adds nodes one at a time and, after each, tries removing every node. Compares each change with
+/// the optimum.
 fn check(members: &[Member], slots: usize, replicas: u8) {
     let mut cluster = Cluster::new(slots, replicas);
     for (idx, newcomer) in members.iter().enumerate() {
@@ -178,7 +182,7 @@ fn check(members: &[Member], slots: usize, replicas: u8) {
 fn check_one(before: &Cluster, placed: &Placement) {
     let copies = copies_min(before);
     assert!(placed.copies.min <= copies, "{:?} of {copies}: {before}", placed.copies);
-    // One more than possible: which shares are rounded up is decided before chains are looked for.
+    // Allow one extra move, because shares are rounded before the search for augmenting paths.
     let made = placed.copies.made;
     assert!(copies <= made && made <= copies + 1, "{:?} of {copies}: {before}", placed.copies);
     let primaries = primaries_min(before, placed);

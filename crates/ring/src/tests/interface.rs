@@ -1,4 +1,5 @@
-//! Facts about the doors: what is refused, the ring that stands alone, routes, and the hash that may never change.
+//! Tests of the public interface: input validation, the standalone ring, routing, and hash
+//! stability.
 
 use alloc::format;
 use alloc::string::String;
@@ -119,13 +120,13 @@ fn a_ring_keeps_keys_where_they_are_when_other_nodes_leave() {
 
 #[test]
 fn the_hash_never_changes() {
-    // Other values would place every slot of a running cluster anew.
+    // Changing these values would move every slot of a running cluster.
     assert_eq!(position(Slot::MIN), 0xE220_A839_7B1D_CDAF);
     assert_eq!(position(slot(1)), 0x910A_2DEC_8902_5CC1);
     let nodes = ["one", "two", "three", "four", "five"].map(node);
     let of = |number| natural_owners(&nodes, 2, slot(number)).map(|owners| owners.to_vec());
     let expected = |nodes: [u16; 2]| Ok(nodes.map(NodeIdx).to_vec());
-    // Slots 0 and 255 are of one run, 256 is of the next.
+    // Slots 0 and 255 are in the same run, and slot 256 starts the next.
     assert_eq!([of(0), of(255)], [[1, 4], [1, 4]].map(expected));
     assert_ne!(of(256), of(255));
 }

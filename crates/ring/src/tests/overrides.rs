@@ -1,4 +1,4 @@
-//! Facts about slots whose owners are decided elsewhere.
+//! Tests of placement overrides.
 
 use alloc::vec::Vec;
 
@@ -21,7 +21,7 @@ fn pin(slot: Slot, owners: &[u16]) -> Override<'static> {
     Override { slot, owners, reason: "a test" }
 }
 
-/// Slots of which `owners` and `others` differ.
+/// Returns the slots whose owners differ between the two lists.
 fn changed(owners: &[Owners], others: &[Owners]) -> Vec<usize> {
     (0..owners.len()).filter(|&slot| owners[slot] != others[slot]).collect()
 }
@@ -41,7 +41,7 @@ fn pinned_owners_are_the_owners_and_nothing_else_moves() {
     }
     let expected: Vec<usize> = slots.iter().map(|&number| usize::from(number)).collect();
     assert_eq!(changed(&placed.owners, &cluster.owners), expected);
-    // And it stays so.
+    // Running placement again changes nothing.
     let mut later = cluster.clone();
     later.owners.clone_from(&placed.owners);
     assert!(later.place(&pins).owners == placed.owners);
@@ -80,7 +80,7 @@ fn pins_hold_against_zones_and_every_slot_keeps_its_copies() {
     let mut cluster = Cluster::new(16_384, 3);
     cluster.members = case(2, 4);
     cluster.settle();
-    // Nodes 0 and 3 are in one zone; a third of all slots is pinned.
+    // Pin a third of all slots to nodes 0 and 3, which are in the same zone.
     let third = (0..16_384).step_by(3);
     let pins: Vec<Override<'_>> = third.map(|number| pin(slot(number), &[0, 3])).collect();
     let mut after = cluster.clone();
@@ -94,6 +94,6 @@ fn pins_hold_against_zones_and_every_slot_keeps_its_copies() {
     after.members[0].is_eligible = false;
     let placed = after.place(&pins);
     assert!(placed.owners.iter().all(|owners| owners.len() == 3 && !owners.contains(&NodeIdx(0))));
-    // Without overrides the contract is whole again.
+    // Without the overrides, the full contract holds again.
     after.settle();
 }

@@ -1,4 +1,4 @@
-//! Facts about the way from one placement to another.
+//! Tests of migration plans.
 
 use alloc::vec::Vec;
 
@@ -7,7 +7,7 @@ use super::small::{case, each_case};
 use crate::owners::{NodeIdx, Owners};
 use crate::plan::{Change, Move, Plan};
 
-/// Carries a change out, step by step; `is_safe` looks at the slot after each.
+/// Applies a change step by step and calls `is_safe` after each step.
 fn carry_out(owners: &mut Owners, change: &Change, is_safe: impl Fn(&Owners)) {
     for &node in change.add.iter() {
         assert!(owners.push(node), "a node that is filled held nothing");
@@ -53,7 +53,7 @@ fn a_plan_leads_to_what_is_wanted_and_no_slot_drops_below_its_copies() {
         check(&cluster.clone(), &cluster.settle().owners);
         cluster.members.extend_from_slice(&members[4..]);
         check(&cluster.clone(), &cluster.settle().owners);
-        // Two at once, of which one is dead: its copies are not there.
+        // Remove two nodes at once. One of them is dead, so its replicas are lost.
         cluster.members[0].is_eligible = false;
         cluster.members[1].is_eligible = false;
         for owners in &mut cluster.owners {

@@ -1,4 +1,4 @@
-//! Larger rings, drawn from seeds.
+//! Tests with larger, randomly generated rings.
 
 use alloc::format;
 use alloc::vec::Vec;
@@ -8,7 +8,7 @@ use ringhold_types::prng::Prng;
 use super::cluster::{Cluster, Member, member};
 use crate::owners::{NodeIdx, Owners};
 
-/// What a ring is drawn from: nodes, zones, the greatest weight in hundredths, replicas.
+/// Ring parameters: node count, zone count, maximum weight in hundredths, and replica count.
 const SHAPES: [(u64, u64, u64, u8); 8] = [
     (1000, 1, 100, 2),
     (1000, 20, 100, 3),
@@ -20,7 +20,7 @@ const SHAPES: [(u64, u64, u64, u8); 8] = [
     (9, 9, 100, 8),
 ];
 
-/// Nodes of which low zones have more.
+/// Generates a random node. Lower-numbered zones are more likely.
 fn draw(prng: &mut Prng, (_, zones, weight_max, _): (u64, u64, u64, u8), idx: u64) -> Member {
     let zone = prng.below(zones).min(prng.below(zones));
     let hundredths = 100.max(weight_max - prng.below(weight_max));
@@ -59,7 +59,7 @@ fn a_change_of_a_large_ring_moves_at_most_1_05_of_the_minimum() {
         for placed in [removed, added] {
             let (made, min) = (placed.copies.made, placed.copies.min);
             assert!(made * 100 <= min * 105, "{:?} of {nodes} in {zones} zones", placed.copies);
-            // Primaries can only go to owners, which the minimum does not know of.
+            // The lower bound ignores that only an owner can become primary.
             let (made, min) = (placed.primaries.made, placed.primaries.min);
             assert!(made * 100 <= min * 110 + 100, "{:?} of {nodes}", placed.primaries);
         }
@@ -120,7 +120,7 @@ fn the_order_of_the_list_of_nodes_does_not_show() {
         cluster.members.push(draw(&mut prng, shape, shape.0));
         cluster.members[2].is_eligible = false;
         let placed = cluster.place(&[]);
-        // The node at `order[idx]` of the first list is at `idx` of the second.
+        // Node `order[idx]` of the original list becomes node `idx` of the shuffled list.
         let mut order: Vec<usize> = (0..cluster.members.len()).collect();
         for last in (1..order.len()).rev() {
             order.swap(last, usize::try_from(prng.below(last as u64 + 1)).expect("an index"));

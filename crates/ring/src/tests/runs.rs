@@ -1,4 +1,5 @@
-//! Neighbouring slots stay together: clients of the Redis Cluster protocol keep a list of the ranges that each primary has.
+//! Checks that adjacent slots stay together, because Redis Cluster clients store a list of slot
+//! ranges per primary.
 
 use alloc::format;
 
@@ -7,7 +8,7 @@ use ringhold_types::prng::Prng;
 use super::cluster::{Cluster, member};
 use crate::points::RUNS_PER_NODE;
 
-/// The ranges of slots with one primary.
+/// Returns the number of contiguous slot ranges that have the same primary.
 fn ranges(cluster: &Cluster) -> usize {
     let pairs = cluster.owners.windows(2);
     1 + pairs.filter(|pair| pair[0].primary() != pair[1].primary()).count()
@@ -24,7 +25,7 @@ fn a_primary_has_a_few_ranges_of_slots() {
         assert!(ranges(&at_once) <= 2 * runs, "{} of {nodes} nodes", ranges(&at_once));
         let mut grown = Cluster::new(16_384, 2);
         (0..nodes).for_each(|idx| drop(grown.add(node(idx))));
-        // Each newcomer takes something of everybody.
+        // Each new node takes slots from every existing node.
         let most = runs + nodes * nodes;
         assert!(ranges(&grown) <= most, "{} of {nodes} nodes, grown", ranges(&grown));
     }
@@ -42,7 +43,7 @@ fn nodes_that_come_and_go_do_not_scatter_slots() {
             cluster.remove(usize::try_from(gone).expect("an index"));
             cluster.add(node(nodes + change));
             let ranges = ranges(&cluster);
-            // Scattered they would be some ten thousand.
+            // Fully scattered slots would form about ten thousand ranges.
             assert!(ranges <= 1000, "{ranges} of {nodes} nodes after change {change}");
         }
     }

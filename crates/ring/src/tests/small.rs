@@ -1,4 +1,5 @@
-//! Small rings, all of them: 1 to 5 nodes, 1 to 3 replicas, several weights and zones, every node that can come or go.
+//! Exhaustive tests of small rings: 1 to 5 nodes, 1 to 3 replicas, several weight and zone layouts,
+//! and every single join or leave.
 
 use alloc::vec::Vec;
 
@@ -6,7 +7,7 @@ use super::cluster::{Cluster, Member, member};
 
 const NAMES: [&str; 6] = ["f", "b", "e", "a", "c", "d"];
 
-/// Weights in hundredths, and zones, of the nodes in order.
+/// Weight layouts, in hundredths per node. `ZONES` lists the zone layouts.
 const WEIGHTS: [[u16; 6]; 6] = [
     [100, 100, 100, 100, 100, 100],
     [100, 200, 100, 200, 100, 200],
@@ -24,7 +25,7 @@ const ZONES: [[&str; 6]; 6] = [
     ["a", "a", "a", "b", "b", "c"],
 ];
 
-/// The nodes of one row of weights and one of zones.
+/// Returns the nodes for one weight layout and one zone layout.
 pub(super) fn case(weights: usize, zones: usize) -> Vec<Member> {
     let nodes = NAMES.iter().zip(WEIGHTS[weights]).zip(ZONES[zones]);
     nodes.map(|((name, weight), zone)| member(name, weight, zone)).collect()
@@ -103,7 +104,7 @@ fn fewer_nodes_than_replicas_all_own_everything() {
 
 #[test]
 fn balance_yields_to_zones() {
-    // Half of the copies must be in zone b, whose one node weighs a tenth.
+    // Zone b must hold half of the replicas, although its only node has a tenth of the weight.
     let mut cluster = Cluster::new(1000, 2);
     cluster.members =
         alloc::vec![member("x", 300, "a"), member("y", 600, "a"), member("z", 100, "b")];
