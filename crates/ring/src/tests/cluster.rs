@@ -52,7 +52,7 @@ impl Cluster {
 
     pub(super) fn place(&self, overrides: &[Override<'_>]) -> Placement {
         let (nodes, present, replicas) = (&self.nodes(), &self.owners, self.replicas);
-        place_some(&Request { nodes, present, replicas, overrides }).expect("a right question")
+        place_some(&Request { nodes, present, replicas, overrides }).expect("valid request")
     }
 
     pub(super) fn add(&mut self, member: Member) -> Placement {
@@ -79,27 +79,27 @@ impl Cluster {
         let per_zone = self.per_zone();
         assert_eq!(placement.owners.len(), self.owners.len());
         for owners in &placement.owners {
-            assert_eq!(owners.len(), copies, "each slot has its copies");
+            assert_eq!(owners.len(), copies, "every slot must be fully replicated");
             let mut zones = BTreeMap::new();
             for (idx, owner) in owners.iter().enumerate() {
                 let member = &self.members[owner.index()];
-                assert!(member.is_eligible, "an owner is eligible");
-                assert!(!owners[..idx].contains(owner), "owners are distinct");
+                assert!(member.is_eligible, "owners must be eligible");
+                assert!(!owners[..idx].contains(owner), "owners must be distinct");
                 *zones.entry(&member.zone).or_insert(0) += 1;
             }
-            assert!(zones.values().all(|&count| count <= per_zone), "zones are distinct: {self:?}");
+            assert!(zones.values().all(|&count| count <= per_zone), "per-zone limit exceeded: {self:?}");
         }
         let [held, led] = self.loads(&placement.owners);
         let shares = self.shares().into_iter().zip(self.primary_shares());
         for (idx, (share, primaries)) in shares.enumerate() {
             assert!(
                 is_rounded(held[idx], share),
-                "copies of {idx}: {} for {share} of {self}",
+                "node {idx} has {} replicas for a share of {share} in {self}",
                 held[idx]
             );
             assert!(
                 is_rounded(led[idx], primaries),
-                "primaries of {idx}: {} for {primaries} of {self}",
+                "node {idx} has {} primaries for a share of {primaries} in {self}",
                 led[idx]
             );
         }
@@ -199,7 +199,7 @@ impl core::fmt::Display for Cluster {
 fn node(member: &Member) -> Node<'_> {
     Node {
         name: &member.name,
-        weight: Weight::from_hundredths(member.hundredths).expect("a weight"),
+        weight: Weight::from_hundredths(member.hundredths).expect("valid weight"),
         zone: &member.zone,
         is_eligible: member.is_eligible,
     }
@@ -223,5 +223,5 @@ fn is_rounded(count: u64, share: f64) -> bool {
 
 /// Returns the slot with this number.
 pub(super) fn slot(number: u16) -> Slot {
-    Slot::new(number).expect("a slot")
+    Slot::new(number).expect("valid slot number")
 }

@@ -70,18 +70,18 @@ impl Network {
         }
         let (mut path, mut place) = (Vec::new(), 1);
         while place != 0 {
-            let (_, idx) = reached[place].expect("there is a placement");
+            let (_, idx) = reached[place].expect("a placement exists");
             path.push(idx);
             place = self.edges[idx ^ 1].to;
         }
-        (reached[1].expect("there is a placement").0, path)
+        (reached[1].expect("a placement exists").0, path)
     }
 
     /// Connects a node to the sink with its rounded-down share as required flow, plus one optional
     /// unit if the share is fractional. Returns the required flow.
     fn rounded(&mut self, from: usize, share: f64) -> i64 {
         let floor = (share + 1e-4).floor();
-        #[expect(clippy::cast_possible_truncation, reason = "a number of copies")]
+        #[expect(clippy::cast_possible_truncation, reason = "a replica count is small")]
         let must = floor as i64;
         self.edge(from, 1, must, -MUST);
         if share - floor > 1e-4 {
@@ -111,7 +111,7 @@ pub(super) fn copies_min(before: &Cluster) -> u64 {
             network.edge(class_at(class), zone_at(class, zone), room, 0);
         }
         for (node, member) in before.members.iter().enumerate().filter(|(_, one)| one.is_eligible) {
-            let zone = zones.binary_search(&member.zone.as_str()).expect("a zone");
+            let zone = zones.binary_search(&member.zone.as_str()).expect("known zone");
             let is_new = !owners.iter().any(|owner| owner.index() == node);
             network.edge(zone_at(class, zone), node_at(node), slots, i64::from(is_new));
         }
@@ -146,7 +146,7 @@ pub(super) fn primaries_min(before: &Cluster, placed: &Placement) -> u64 {
 }
 
 fn signed(count: usize) -> i64 {
-    i64::try_from(count).expect("a small number")
+    i64::try_from(count).expect("count fits in i64")
 }
 
 fn sorted(owners: &Owners) -> Vec<NodeIdx> {
@@ -181,10 +181,10 @@ fn check(members: &[Member], slots: usize, replicas: u8) {
 
 fn check_one(before: &Cluster, placed: &Placement) {
     let copies = copies_min(before);
-    assert!(placed.copies.min <= copies, "{:?} of {copies}: {before}", placed.copies);
+    assert!(placed.copies.min <= copies, "{:?}, optimum {copies}: {before}", placed.copies);
     // Allow one extra move, because shares are rounded before the search for augmenting paths.
     let made = placed.copies.made;
-    assert!(copies <= made && made <= copies + 1, "{:?} of {copies}: {before}", placed.copies);
+    assert!(copies <= made && made <= copies + 1, "{:?}, optimum {copies}: {before}", placed.copies);
     let primaries = primaries_min(before, placed);
     assert_eq!(placed.primaries.made, primaries, "{before}");
 }

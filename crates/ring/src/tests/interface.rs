@@ -77,7 +77,7 @@ fn owners_are_distinct_and_bounded() {
 #[test]
 fn a_ring_refuses_what_it_cannot_do_and_stays_as_it_was() {
     assert_eq!(Ring::new(0).map(drop), Err(RingError::ReplicasOutOfRange { replicas: 0, max: 8 }));
-    let mut ring = Ring::new(2).expect("two replicas");
+    let mut ring = Ring::new(2).expect("valid replica count");
     assert!(ring.locate(b"key").is_empty());
     ring.add_node("a", 1.0, "").expect("room");
     for weight in [0.0, 100.5, -1.0, f64::INFINITY] {
@@ -94,15 +94,15 @@ fn a_ring_refuses_what_it_cannot_do_and_stays_as_it_was() {
 
 #[test]
 fn a_ring_keeps_keys_where_they_are_when_other_nodes_leave() {
-    let mut ring = Ring::new(2).expect("two replicas");
+    let mut ring = Ring::new(2).expect("valid replica count");
     for name in ["a", "b", "c", "d"] {
         ring.add_node(name, 1.0, name).expect("room");
     }
     let names = |ring: &Ring, slot: Slot| -> Vec<String> {
-        ring.owners_of(slot).iter().map(|&node| ring.name(node).expect("a node").into()).collect()
+        ring.owners_of(slot).iter().map(|&node| ring.name(node).expect("valid node index").into()).collect()
     };
     let before: Vec<Vec<String>> = Slot::all().map(|slot| names(&ring, slot)).collect();
-    let plan = ring.remove_node("b").expect("it is there");
+    let plan = ring.remove_node("b").expect("the node exists");
     assert_eq!(plan.copies_moved, 8192);
     for (slot, before) in Slot::all().zip(before) {
         let after = names(&ring, slot);
@@ -113,7 +113,7 @@ fn a_ring_keeps_keys_where_they_are_when_other_nodes_leave() {
     }
     assert_eq!(ring.locate(b"{tag}.a"), ring.locate(b"{tag}.b"));
     for name in ["a", "c", "d"] {
-        ring.remove_node(name).expect("it is there");
+        ring.remove_node(name).expect("the node exists");
     }
     assert!(ring.locate(b"key").is_empty());
 }
@@ -136,9 +136,9 @@ fn natural_owners_are_of_distinct_zones() {
     let nodes = [("a", "x"), ("b", "x"), ("c", "x"), ("d", "y")];
     let nodes = nodes.map(|(name, zone)| Node { zone, ..node(name) });
     for slot in Slot::all().step_by(100) {
-        let owners = natural_owners(&nodes, 2, slot).expect("a right question");
+        let owners = natural_owners(&nodes, 2, slot).expect("valid request");
         assert!(owners.len() == 2 && owners.contains(&NodeIdx(3)), "{owners:?}");
-        assert_eq!(natural_owners(&nodes, 8, slot).expect("a right question").len(), 4);
+        assert_eq!(natural_owners(&nodes, 8, slot).expect("valid request").len(), 4);
     }
 }
 
@@ -156,6 +156,6 @@ fn the_primary_is_asked_first_then_backups_then_anybody() {
     let any = |number| route(&owners, &others, Need::AnyOwner(number), |_| true);
     assert_eq!([0, 1, 2, 3].map(any), [4, 2, 7, 4].map(|node| Some(NodeIdx(node))));
     let last = route(&owners, &others, Need::AnyOwner(2), |node| node.0 == 2);
-    assert_eq!(last, Some(NodeIdx(2)), "an owner before the first is found too");
+    assert_eq!(last, Some(NodeIdx(2)), "the search wraps around to earlier owners");
     assert_eq!(route(&[], &[], Need::AnyOwner(9), |_| true), None);
 }

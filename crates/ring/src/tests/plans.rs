@@ -10,16 +10,16 @@ use crate::plan::{Change, Move, Plan};
 /// Applies a change step by step and calls `is_safe` after each step.
 fn carry_out(owners: &mut Owners, change: &Change, is_safe: impl Fn(&Owners)) {
     for &node in change.add.iter() {
-        assert!(owners.push(node), "a node that is filled held nothing");
+        assert!(owners.push(node), "an added node must not already hold the slot");
         is_safe(owners);
     }
     if let Some(primary) = change.primary {
-        assert!(owners.contains(&primary), "the new primary holds the slot");
+        assert!(owners.contains(&primary), "the new primary must hold the slot");
         *owners = owners.led_by(primary);
         is_safe(owners);
     }
     for &node in change.remove.iter() {
-        assert_ne!(owners.primary(), Some(node), "a primary is not taken away");
+        assert_ne!(owners.primary(), Some(node), "the primary must not be removed");
         assert!(owners.remove(node));
         is_safe(owners);
     }
@@ -32,14 +32,14 @@ fn check(before: &Cluster, wanted: &[Owners]) {
     for change in &plan.changes {
         let slot = change.slot.index();
         let lacks = wanted[slot].len().saturating_sub(owners[slot].len());
-        assert!(lacks <= lacking, "slots that lack most come first");
+        assert!(lacks <= lacking, "slots that lack the most replicas must come first");
         lacking = lacks;
         let least = before.owners[slot].len().min(wanted[slot].len());
         carry_out(&mut owners[slot], change, |now| assert!(now.len() >= least));
     }
     for (slot, wanted) in wanted.iter().enumerate() {
         assert_eq!(owners[slot].primary(), wanted.primary());
-        assert!(owners[slot].len() == wanted.len(), "all of them");
+        assert!(owners[slot].len() == wanted.len(), "the slot must have all target owners");
         assert!(wanted.iter().all(|node| owners[slot].contains(node)));
     }
 }

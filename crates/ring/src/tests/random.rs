@@ -24,7 +24,7 @@ const SHAPES: [(u64, u64, u64, u8); 8] = [
 fn draw(prng: &mut Prng, (_, zones, weight_max, _): (u64, u64, u64, u8), idx: u64) -> Member {
     let zone = prng.below(zones).min(prng.below(zones));
     let hundredths = 100.max(weight_max - prng.below(weight_max));
-    let hundredths = u16::try_from(hundredths).expect("a weight");
+    let hundredths = u16::try_from(hundredths).expect("valid weight");
     member(&format!("node-{idx}"), hundredths, &format!("zone-{zone}"))
 }
 
@@ -40,7 +40,7 @@ fn rings_of_up_to_a_thousand_nodes_keep_the_contract() {
                 cluster.add(draw(&mut prng, shape, shape.0 + idx));
             } else {
                 let gone = prng.below(cluster.members.len() as u64);
-                cluster.remove(usize::try_from(gone).expect("an index"));
+                cluster.remove(usize::try_from(gone).expect("index fits in usize"));
             }
         }
     }
@@ -58,10 +58,10 @@ fn a_change_of_a_large_ring_moves_at_most_1_05_of_the_minimum() {
         let added = cluster.add(draw(&mut prng, shape, nodes));
         for placed in [removed, added] {
             let (made, min) = (placed.copies.made, placed.copies.min);
-            assert!(made * 100 <= min * 105, "{:?} of {nodes} in {zones} zones", placed.copies);
+            assert!(made * 100 <= min * 105, "{:?} with {nodes} nodes in {zones} zones", placed.copies);
             // The lower bound ignores that only an owner can become primary.
             let (made, min) = (placed.primaries.made, placed.primaries.min);
-            assert!(made * 100 <= min * 110 + 100, "{:?} of {nodes}", placed.primaries);
+            assert!(made * 100 <= min * 110 + 100, "{:?} with {nodes} nodes", placed.primaries);
         }
     }
 }
@@ -75,7 +75,7 @@ fn a_thousand_changes_do_not_wear_it_out() {
         let placed = if nodes < 3 || (nodes < 20 && prng.chance(1, 2)) {
             cluster.add(member(&format!("node-{idx}"), 100, ""))
         } else {
-            cluster.remove(usize::try_from(prng.below(nodes)).expect("an index"))
+            cluster.remove(usize::try_from(prng.below(nodes)).expect("index fits in usize"))
         };
         for count in [placed.copies, placed.primaries] {
             assert!(
@@ -93,7 +93,7 @@ fn a_thousand_changes_of_weights_and_zones_keep_the_contract() {
     let mut cluster = Cluster::new(1024, 3);
     for idx in 0..1000 {
         let nodes = cluster.members.len() as u64;
-        let any = |prng: &mut Prng| usize::try_from(prng.below(nodes)).expect("an index");
+        let any = |prng: &mut Prng| usize::try_from(prng.below(nodes)).expect("index fits in usize");
         let newcomer = draw(&mut prng, (0, 5, 1000, 0), idx);
         if nodes < 3 || (nodes < 20 && prng.chance(1, 3)) {
             cluster.add(newcomer);
@@ -104,7 +104,7 @@ fn a_thousand_changes_of_weights_and_zones_keep_the_contract() {
             let changed = any(&mut prng);
             cluster.members[changed].hundredths = newcomer.hundredths;
             cluster.members[changed].zone = newcomer.zone;
-            cluster.replicas = 1 + u8::try_from(prng.below(4)).expect("a few");
+            cluster.replicas = 1 + u8::try_from(prng.below(4)).expect("count fits in u8");
             cluster.settle();
         }
     }
@@ -123,7 +123,7 @@ fn the_order_of_the_list_of_nodes_does_not_show() {
         // Node `order[idx]` of the original list becomes node `idx` of the shuffled list.
         let mut order: Vec<usize> = (0..cluster.members.len()).collect();
         for last in (1..order.len()).rev() {
-            order.swap(last, usize::try_from(prng.below(last as u64 + 1)).expect("an index"));
+            order.swap(last, usize::try_from(prng.below(last as u64 + 1)).expect("index fits in usize"));
         }
         let turned = |owners: &Owners| -> Owners {
             let place = |node: &NodeIdx| order.iter().position(|&old| old == node.index());
@@ -133,7 +133,7 @@ fn the_order_of_the_list_of_nodes_does_not_show() {
         other.members = order.iter().map(|&idx| cluster.members[idx].clone()).collect();
         other.owners = cluster.owners.iter().map(turned).collect();
         let expected: Vec<Owners> = placed.owners.iter().map(turned).collect();
-        assert!(other.place(&[]).owners == expected, "the same owners by other numbers");
+        assert!(other.place(&[]).owners == expected, "the owners should be the same after renumbering");
     }
 }
 

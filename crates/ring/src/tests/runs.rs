@@ -22,12 +22,12 @@ fn a_primary_has_a_few_ranges_of_slots() {
         at_once.members = (0..nodes).map(node).collect();
         at_once.settle();
         let runs = nodes * RUNS_PER_NODE;
-        assert!(ranges(&at_once) <= 2 * runs, "{} of {nodes} nodes", ranges(&at_once));
+        assert!(ranges(&at_once) <= 2 * runs, "{} ranges with {nodes} nodes", ranges(&at_once));
         let mut grown = Cluster::new(16_384, 2);
         (0..nodes).for_each(|idx| drop(grown.add(node(idx))));
         // Each new node takes slots from every existing node.
         let most = runs + nodes * nodes;
-        assert!(ranges(&grown) <= most, "{} of {nodes} nodes, grown", ranges(&grown));
+        assert!(ranges(&grown) <= most, "{} ranges after growing to {nodes} nodes", ranges(&grown));
     }
 }
 
@@ -40,11 +40,11 @@ fn nodes_that_come_and_go_do_not_scatter_slots() {
         (0..nodes).for_each(|idx| drop(cluster.add(node(idx))));
         for change in 0..20 {
             let gone = prng.below(nodes as u64);
-            cluster.remove(usize::try_from(gone).expect("an index"));
+            cluster.remove(usize::try_from(gone).expect("index fits in usize"));
             cluster.add(node(nodes + change));
             let ranges = ranges(&cluster);
             // Fully scattered slots would form about ten thousand ranges.
-            assert!(ranges <= 1000, "{ranges} of {nodes} nodes after change {change}");
+            assert!(ranges <= 1000, "{ranges} ranges with {nodes} nodes after change {change}");
         }
     }
 }

@@ -68,7 +68,7 @@ fn a_change_among_equal_nodes_moves_the_share_of_that_node_and_no_more() {
                 let added = cluster.add(newcomer);
                 let nodes = idx as u64 + 1;
                 let copies = u64::from(replicas).min(nodes) * 16_384 / nodes;
-                assert!(added.copies.made - copies <= 1, "{:?} of {cluster}", added.copies);
+                assert!(added.copies.made - copies <= 1, "{:?} in {cluster}", added.copies);
                 assert!(added.primaries.made <= 16_384 / nodes + 1, "{:?}", added.primaries);
                 if nodes > u64::from(replicas) {
                     let held = cluster.loads(&cluster.owners).map(|loads| loads[0]);
@@ -89,7 +89,7 @@ fn more_replicas_are_added_and_fewer_taken_away_without_other_moves() {
         let more = u64::from(replicas.max(cluster.replicas) - cluster.replicas);
         cluster.replicas = replicas;
         let placed = cluster.settle();
-        assert_eq!(placed.copies.made, more * 16_384, "to {replicas}");
+        assert_eq!(placed.copies.made, more * 16_384, "changing to {replicas} replicas");
     }
 }
 
