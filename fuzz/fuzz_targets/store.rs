@@ -42,7 +42,7 @@ impl Log for Twin {
             }
             Change::Touch { key, deadlines } => {
                 let entry = self.entries.get_mut(&(ns, key.to_vec()));
-                entry.expect("a touched entry is there").1 = deadlines;
+                entry.expect("a touched entry exists").1 = deadlines;
             }
             Change::Delete { key } | Change::Expire { key } | Change::Evict { key } => {
                 assert!(self.entries.remove(&(ns, key.to_vec())).is_some());
@@ -61,7 +61,7 @@ impl Log for Twin {
 
 fuzz_target!(|data: &[u8]| {
     let config = EngineConfig { limit: 8 << 20, cores: 1, value_len_max: None };
-    let mut geometry = Geometry::new(&config).expect("the configuration is good");
+    let mut geometry = Geometry::new(&config).expect("the configuration is valid");
     geometry.shards = 1;
     let budget = Budget::new(&geometry);
     let seed = HashSeed::new(7);
@@ -178,5 +178,5 @@ fuzz_target!(|data: &[u8]| {
     shard.check_invariants();
     drop(readers);
     drop(shard);
-    assert_eq!(budget.used(), 0, "everything is given back");
+    assert_eq!(budget.used(), 0, "all memory is released");
 });

@@ -10,6 +10,7 @@ use core::fmt;
 use core::sync::atomic::Ordering::Relaxed;
 
 use ringhold_types::limits::{VALUE_LEN_CEILING, VALUE_LEN_DEFAULT};
+use ringhold_types::size::ByteSize;
 use ringhold_types::slot::{SLOTS, Slot};
 
 use crate::atomic::AtomicU64;
@@ -82,14 +83,17 @@ impl fmt::Display for ConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::LimitTooLow { limit, min } => {
-                write!(f, "memory of {limit} bytes is below the least of {min}")
+                let (limit, min) = (ByteSize(*limit), ByteSize(*min));
+                write!(f, "memory limit of {limit} is below the minimum of {min}")
             }
             Self::LimitTooHigh { limit, max } => {
-                write!(f, "memory of {limit} bytes is above the greatest of {max}")
+                let (limit, max) = (ByteSize(*limit), ByteSize(*max));
+                write!(f, "memory limit of {limit} exceeds the maximum of {max}")
             }
-            Self::NoCores => f.write_str("the number of cores is 0"),
+            Self::NoCores => f.write_str("the number of cores must be at least 1"),
             Self::ValueTooLong { len, max } => {
-                write!(f, "longest value of {len} bytes is above the greatest of {max}")
+                let (len, max) = (ByteSize::from(*len), ByteSize::from(*max));
+                write!(f, "maximum value size of {len} exceeds the limit of {max}")
             }
         }
     }
@@ -252,7 +256,7 @@ impl Budget {
     /// Panics if more bytes are released than were charged.
     pub fn release(&self, bytes: u64) {
         let before = self.used.fetch_sub(bytes, Relaxed);
-        assert!(before >= bytes, "no more is given back than was taken");
+        assert!(before >= bytes, "released bytes do not exceed charged bytes");
     }
 
     /// Returns the memory limit, in bytes.
@@ -304,7 +308,7 @@ impl Budget {
     pub(crate) fn give(&self, shard: usize, bytes: u64) {
         if let Some(held) = self.held.get(shard) {
             let before = held.fetch_sub(bytes, Relaxed);
-            assert!(before >= bytes, "a shard gives back no more than it took");
+            assert!(before >= bytes, "a shard releases no more than it was charged");
         }
         self.release(bytes);
     }
@@ -406,7 +410,7 @@ impl Budget {
         self.pinned.fetch_add(bytes, Relaxed);
         if let Some(held) = self.held.get(shard) {
             let before = held.fetch_sub(bytes, Relaxed);
-            assert!(before >= bytes, "a shard lets go no more than it holds");
+            assert!(before >= bytes, "a shard pins no more than it was charged");
         }
     }
 

@@ -233,12 +233,20 @@ pub enum UpdateError {
 impl fmt::Display for UpdateError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Full { retry: true } => f.write_str("no room now; a retry may succeed"),
-            Self::Full { retry: false } => f.write_str("no room"),
-            Self::TooLarge { len, max } => write!(f, "value of {len} bytes is over {max}"),
-            Self::KeyTooLong { len, max } => write!(f, "key of {len} bytes is over {max}"),
-            Self::TooManySpaces { max } => write!(f, "there are {max} namespaces already"),
-            Self::NeedRoom { shard } => write!(f, "shard {shard} has to make room"),
+            Self::Full { retry: true } => {
+                f.write_str("temporarily out of memory: a retry may succeed")
+            }
+            Self::Full { retry: false } => f.write_str("out of memory"),
+            Self::TooLarge { len, max } => {
+                write!(f, "value too large: {len} bytes exceeds the maximum of {max} bytes")
+            }
+            Self::KeyTooLong { len, max } => {
+                write!(f, "key too long: {len} bytes exceeds the maximum of {max} bytes")
+            }
+            Self::TooManySpaces { max } => write!(f, "too many namespaces: the maximum is {max}"),
+            Self::NeedRoom { shard } => {
+                write!(f, "out of memory until shard {shard} evicts entries")
+            }
         }
     }
 }

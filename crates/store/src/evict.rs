@@ -346,7 +346,7 @@ impl Space {
         }
     }
 
-    #[expect(clippy::too_many_arguments, reason = "an inner step: its caller holds all of them")]
+    #[expect(clippy::too_many_arguments, reason = "internal helper that takes its caller's locals")]
     fn verdict(
         &self,
         word: TableEntry,
@@ -389,7 +389,7 @@ impl Space {
 
     /// Copies the item that `word` points to into the open segment of `queue` and updates the table
     /// entry.
-    #[expect(clippy::too_many_arguments, reason = "an inner step: its caller holds all of them")]
+    #[expect(clippy::too_many_arguments, reason = "internal helper that takes its caller's locals")]
     fn copy_item(
         &mut self,
         common: &mut Common,
@@ -420,7 +420,7 @@ impl Space {
         }
         // Allocating space for the copy does not modify any table, so `idx` is still valid.
         self.tables[table_idx].set(idx, TableEntry::new(at.fragment(), freq, location));
-        self.segs[source.seg()].live -= u32::try_from(len).expect("items are short");
+        self.segs[source.seg()].live -= u32::try_from(len).expect("item length fits in u32");
         common.work.items_moved += 1;
         common.work.bytes_moved += item::weight(len, None);
         true
@@ -500,7 +500,7 @@ impl Space {
     pub(crate) fn bump(&mut self, queue: Queue, class: u8, len: usize) -> Location {
         let id = self.open[queue.idx()][usize::from(class)];
         let seg = &mut self.segs[id as usize];
-        assert!(seg.state == State::Open, "items go to open segments");
+        assert!(seg.state == State::Open, "items are appended only to open segments");
         let location = Location::new(id, seg.len as usize);
         let bytes = u32::try_from(len).expect("items are shorter than a segment");
         seg.len += bytes;

@@ -98,7 +98,7 @@ impl Space {
                 self.seal(queue, class);
             }
             if self.segs[idx].state == State::Sealed {
-                let id = u32::try_from(idx).expect("segment numbers fit 20 bits");
+                let id = u32::try_from(idx).expect("segment ids fit in 20 bits");
                 self.evacuate(common, log, now, id, Mode::Keep);
             }
         }
@@ -191,7 +191,7 @@ impl Space {
 
     /// Iterates over the items of segment `idx` and their locations, including dead items.
     fn items(&self, idx: usize) -> impl Iterator<Item = (Location, Item<'_>)> {
-        let id = u32::try_from(idx).expect("segment numbers fit 20 bits");
+        let id = u32::try_from(idx).expect("segment ids fit in 20 bits");
         let bytes = &self.bufs[idx][..self.segs[idx].len as usize];
         let mut at = 0;
         core::iter::from_fn(move || {
@@ -231,7 +231,7 @@ impl Space {
     /// Returns whether the log allows removing the first live entry of segment `idx`.
     pub(crate) fn may_sweep(&self, common: &Common, log: &dyn Log, idx: usize) -> bool {
         let (len, mut offset) = (self.segs[idx].len as usize, 0);
-        let id = u32::try_from(idx).expect("segment numbers fit 20 bits");
+        let id = u32::try_from(idx).expect("segment ids fit in 20 bits");
         while offset < len {
             let location = Location::new(id, offset);
             offset += self.item(location).len();

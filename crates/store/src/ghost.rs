@@ -17,7 +17,7 @@ const BLOCK_ROWS: usize = 256;
 
 type Row = [u16; ROW];
 
-const _: () = assert!(size_of::<Row>() == 2 * ROW, "a ghost is two bytes");
+const _: () = assert!(size_of::<Row>() == 2 * ROW, "a ghost takes two bytes");
 
 /// The ghost table of one namespace in one shard.
 #[derive(Debug, Default)]

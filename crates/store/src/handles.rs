@@ -21,7 +21,8 @@ pub(crate) struct Held {
     pub(crate) location: Location,
 }
 
-const _: () = assert!(size_of::<Option<Held>>() == 32, "a place of a handle, free or not");
+const _: () =
+    assert!(size_of::<Option<Held>>() == 32, "a handle takes 32 bytes, whether free or allocated");
 
 impl Held {
     /// Returns the bytes charged for a key of `len` bytes.
@@ -56,13 +57,13 @@ impl Handles {
         let first = self.blocks.len() * BLOCK;
         self.blocks.push((0..BLOCK).map(|_| None).collect());
         let ids = first..first + BLOCK;
-        self.free.extend(ids.rev().map(|id| u32::try_from(id).expect("handles fit 32 bits")));
+        self.free.extend(ids.rev().map(|id| u32::try_from(id).expect("handles fit in 32 bits")));
     }
 
     /// Stores a large entry and returns its handle. A free handle must be available.
     pub(crate) fn add(&mut self, held: Held) -> u32 {
-        let handle = self.free.pop().expect("room was made for the handle");
-        *self.place(handle).expect("a free handle has a place") = Some(held);
+        let handle = self.free.pop().expect("the caller ensured a free handle");
+        *self.place(handle).expect("a free handle is within the allocated blocks") = Some(held);
         handle
     }
 

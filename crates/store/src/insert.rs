@@ -99,7 +99,7 @@ impl Space {
     /// Writes an item into previously reserved space. Repoints the table entry `old` to it, or
     /// inserts a new table entry.
     #[inline(always)]
-    #[expect(clippy::too_many_arguments, reason = "an inner step: its caller holds all of them")]
+    #[expect(clippy::too_many_arguments, reason = "internal helper that takes its caller's locals")]
     pub(crate) fn store(
         &mut self,
         common: &mut Common,
@@ -133,7 +133,10 @@ impl Space {
             self.kill(common, word.location());
         } else {
             let table = &mut self.tables[table_idx];
-            assert!(table.insert(TableEntry::new(at.fragment(), 0, location)), "room was made");
+            assert!(
+                table.insert(TableEntry::new(at.fragment(), 0, location)),
+                "the caller reserved table capacity"
+            );
             table.item_bytes += bytes;
             self.entries += 1;
             self.expiring.change(None, deadline);

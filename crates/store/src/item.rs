@@ -57,8 +57,11 @@ static HEADER_LENS: [u8; 128] = header_lens();
 
 /// Header length in bytes of an item without optional fields, which is the common case.
 const HEADER_LEN_PLAIN: usize = 12;
-const _: () = assert!(header_lens()[0] as usize == HEADER_LEN_PLAIN, "no flags, nothing more");
-const _: () = assert!(header_lens()[TTL as usize] == 17, "and of those with a deadline");
+const _: () = assert!(
+    header_lens()[0] as usize == HEADER_LEN_PLAIN,
+    "the plain header has no optional fields"
+);
+const _: () = assert!(header_lens()[TTL as usize] == 17, "a hard deadline adds five bytes");
 
 const fn header_lens() -> [u8; 128] {
     let mut lens = [0; 128];
@@ -432,7 +435,7 @@ impl Draft<'_> {
     #[inline]
     pub(crate) fn encode_over(&self, version: Version, out: &mut [u8]) {
         let Payload::Inline { key, value } = self.payload else {
-            unreachable!("a large value has no room in the log")
+            unreachable!("large items are never overwritten in place")
         };
         let at = self.encode_header(version, key.len(), value.len(), out);
         let end = at + key.len() + value.len();
@@ -464,8 +467,8 @@ impl Draft<'_> {
         out: &mut [u8],
     ) -> usize {
         let flags = self.flags();
-        let key_len = u16::try_from(key_len).expect("a key's length fits two bytes");
-        let value_len = u32::try_from(value_len).expect("a value's length fits four bytes");
+        let key_len = u16::try_from(key_len).expect("key length fits in u16");
+        let value_len = u32::try_from(value_len).expect("value length fits in u32");
         let [f0, f1] = flags.to_le_bytes();
         let [v0, v1, ..] = value_len.to_le_bytes();
         let [a, b, c, d, e, f, g, _] = version.0.to_le_bytes();

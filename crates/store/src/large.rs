@@ -99,9 +99,12 @@ pub struct Large {
 
 const _: () = assert!(
     (size_of::<Large>() + 2 * size_of::<usize>()) as u64 <= FIXED_CHARGE,
-    "a value and its two counts are charged"
+    "the fixed charge covers the value and its two reference counts"
 );
-const _: () = assert!(size_of::<Box<[u8]>>() as u64 <= PAGE_CHARGE, "so is each page's place");
+const _: () = assert!(
+    size_of::<Box<[u8]>>() as u64 <= PAGE_CHARGE,
+    "the page charge covers the page pointer"
+);
 
 impl Large {
     /// Returns the length of the value, in bytes.
@@ -225,7 +228,7 @@ impl LargeWriter {
     ///
     /// Panics if `len` exceeds the length of that slice.
     pub fn advance(&mut self, len: usize) {
-        assert!(len <= self.spare().len(), "only spare bytes are filled");
+        assert!(len <= self.spare().len(), "advance stays within the spare slice");
         self.filled += len;
     }
 
@@ -235,7 +238,7 @@ impl LargeWriter {
     ///
     /// Panics if `bytes` is longer than [`LargeWriter::remaining`].
     pub fn write(&mut self, mut bytes: &[u8]) {
-        assert!(bytes.len() <= self.remaining(), "no more is written than was announced");
+        assert!(bytes.len() <= self.remaining(), "writes stay within the announced length");
         while !bytes.is_empty() {
             let spare = self.spare();
             let (now, later) = bytes.split_at(spare.len().min(bytes.len()));
@@ -252,7 +255,7 @@ impl LargeWriter {
     ///
     /// Panics if fewer than `gap` bytes [remain](LargeWriter::remaining).
     pub fn shift(&mut self, gap: usize) {
-        assert!(gap <= self.remaining(), "there is room for what is moved");
+        assert!(gap <= self.remaining(), "the shifted bytes fit in the value");
         let (mut end, mut left) = (self.filled, gap);
         while left > 0 {
             let len = self.spare().len().min(left);
@@ -283,7 +286,7 @@ impl LargeWriter {
     ///
     /// Panics if the range extends past the filled bytes.
     pub fn overwrite(&mut self, mut offset: usize, mut bytes: &[u8]) {
-        assert!(offset + bytes.len() <= self.filled, "only what is filled is written over");
+        assert!(offset + bytes.len() <= self.filled, "only filled bytes are overwritten");
         let Some(value) = &mut self.value else { return };
         while !bytes.is_empty() {
             let (page, at) = (&mut value.pages[offset / PAGE_LEN], offset % PAGE_LEN);
@@ -310,7 +313,7 @@ impl LargeWriter {
     /// registered it as being written.
     pub(crate) fn grow(&mut self, len: usize) {
         let Some(value) = &mut self.value else { return };
-        assert!(value.len <= len, "a value being received does not lose its bytes");
+        assert!(value.len <= len, "growing never shortens a value");
         value.fit_last_page(len);
         value.len = len;
         value.charge.bytes = charge_of(len);

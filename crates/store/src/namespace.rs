@@ -375,9 +375,9 @@ impl Space {
             self.segs.push(Seg::HOLE);
             self.bufs.push(Box::default());
             self.held += SEG_CHARGE;
-            u32::try_from(self.segs.len() - 1).expect("segment numbers fit 20 bits")
+            u32::try_from(self.segs.len() - 1).expect("segment ids fit in 20 bits")
         } else {
-            self.holes.pop().expect("the caller saw a free number")
+            self.holes.pop().expect("the caller checked for a free segment id")
         };
         self.segs[id as usize] = seg;
         self.bufs[id as usize] = buf;
@@ -433,7 +433,7 @@ impl Space {
             let handle = item.handle();
             self.free_handle(common, handle, location);
         }
-        let id = u32::try_from(location.seg()).expect("segment numbers fit 20 bits");
+        let id = u32::try_from(location.seg()).expect("segment ids fit in 20 bits");
         let seg = &mut self.segs[location.seg()];
         seg.live -= u32::try_from(len).expect("items are shorter than a segment");
         if seg.state == State::Sealed {
@@ -505,20 +505,23 @@ impl Space {
                 expiring.change(None, item.hard());
             }
         }
-        assert!(entries == self.entries, "entries are counted");
+        assert!(entries == self.entries, "the entry count matches the tables");
         assert!(
             self.expiring.is_estimated || expiring == self.expiring,
-            "entries with a deadline are counted"
+            "the TTL statistics match the entries"
         );
         let mut held = Self::fixed_charge_of(self.tables.len());
         for (seg, &live) in self.segs.iter().zip(&live) {
-            assert!(live <= u64::from(seg.live), "every item with a word is live");
+            assert!(live <= u64::from(seg.live), "every indexed item counts as live");
             let is_exact = self.detached.is_empty();
-            assert!(!is_exact || live == u64::from(seg.live), "live bytes are counted");
-            assert!(seg.state != State::Evacuating, "no evacuation is left half done");
+            assert!(!is_exact || live == u64::from(seg.live), "live bytes match the indexed items");
+            assert!(seg.state != State::Evacuating, "no evacuation is in progress between calls");
         }
         let sealed = self.segs.iter().filter(|seg| seg.state == State::Sealed).count();
-        assert!(sealed == self.queues.iter().map(|queue| queue.len()).sum(), "sealed are queued");
+        assert!(
+            sealed == self.queues.iter().map(|queue| queue.len()).sum(),
+            "every sealed segment is in a queue"
+        );
         let count = |len: usize| u64::try_from(len).unwrap_or(u64::MAX);
         held += self.bufs.iter().map(|buf| count(buf.len())).sum::<u64>();
         held += count(self.segs.len() - 1 - RESERVE) * SEG_CHARGE;
@@ -527,6 +530,6 @@ impl Space {
         held += count(self.ghosts.block_count()) * Ghosts::BLOCK_CHARGE;
         held += count(self.handles.block_count()) * Handles::BLOCK_CHARGE;
         held += self.large_bytes.iter().sum::<u64>();
-        assert!(held == self.held, "accounted {} is what is there: {held}", self.held);
+        assert!(held == self.held, "charged bytes {} match actual usage {held}", self.held);
     }
 }

@@ -100,7 +100,7 @@ pub(crate) struct Seg {
 }
 
 const _: () =
-    assert!(size_of::<Seg>() + size_of::<Box<[u8]>>() == 96, "the bookkeeping of a segment");
+    assert!(size_of::<Seg>() + size_of::<Box<[u8]>>() == 96, "segment metadata takes 96 bytes");
 
 impl Seg {
     pub(crate) const HOLE: Self = Self {

@@ -118,7 +118,7 @@ impl Shard {
         };
         for _ in 0..RESERVE {
             let buf = common.buffer(usize::MAX, BudgetClass::Common);
-            common.pool.push(buf.expect("the reserve of a new shard fits the budget"));
+            common.pool.push(buf.expect("the spare buffers of a new shard fit in the budget"));
         }
         Self { common, spaces: Vec::new(), unevicted: Vec::new(), first_space: 0, prng }
     }
@@ -160,7 +160,10 @@ impl Shard {
     ///
     /// Stops once the keys and values total `max_bytes`, but never between entries with the same
     /// fragment. Returns the fragment to resume at, or `None` at the end of the slot.
-    #[expect(clippy::too_many_arguments, reason = "where, how much, and what for")]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "the scan position, its bound and the visitor are independent"
+    )]
     pub fn scan(
         &self,
         ns: NamespaceId,
@@ -484,7 +487,10 @@ impl Shard {
         }
         let reserve = u64::try_from(self.common.pool.len()).unwrap_or(0) * self.common.seg_bytes();
         let held: u64 = self.spaces.iter().map(|space| space.held).sum();
-        assert!(held + reserve <= self.common.budget.held(self.common.idx), "all is charged");
+        assert!(
+            held + reserve <= self.common.budget.held(self.common.idx),
+            "all of the shard's memory is charged"
+        );
     }
 
     #[inline]

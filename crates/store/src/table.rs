@@ -39,7 +39,7 @@ pub(crate) const FREQ_MAX: u8 = 3;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct TableEntry(pub(crate) u64);
 
-const _: () = assert!(size_of::<TableEntry>() == 8, "a word of every entry");
+const _: () = assert!(size_of::<TableEntry>() == 8, "a table entry takes 8 bytes");
 
 impl TableEntry {
     #[inline]
@@ -83,8 +83,8 @@ impl Location {
 
     pub(crate) fn new(seg: u32, offset: usize) -> Self {
         let units = u64::try_from(offset / 4).unwrap_or(u64::MAX);
-        assert!(seg > 0 && seg < 1 << 20, "a segment's number fits its bits");
-        assert!(units < 1 << 16, "an offset fits its bits");
+        assert!(seg > 0 && seg < 1 << 20, "the segment id is nonzero and fits in 20 bits");
+        assert!(units < 1 << 16, "the offset fits in 16 bits");
         Self(u64::from(seg) << 16 | units)
     }
 
@@ -107,7 +107,7 @@ pub(crate) struct Table {
     pub(crate) item_bytes: u64,
 }
 
-const _: () = assert!(size_of::<Table>() == 32, "a row of the directory for every slot");
+const _: () = assert!(size_of::<Table>() == 32, "the directory takes 32 bytes per slot");
 
 /// The storage of a table. Nearly all tables have a single part. Split tables are boxed so that
 /// `Table` stays 32 bytes.
@@ -194,10 +194,10 @@ impl Split {
             self.bits += 1;
         }
         let number = self.number(fragment);
-        let new = u16::try_from(self.parts.len()).expect("a table has few parts");
+        let new = u16::try_from(self.parts.len()).expect("the part count fits in u16");
         let span = 1 << (self.bits - low.depth());
         let rows = self.directory.iter().position(|&row| usize::from(row) == number);
-        let first = rows.expect("a part has rows");
+        let first = rows.expect("every part has a directory row");
         self.directory[first + span..first + 2 * span].fill(new);
         self.parts[number] = low;
         self.parts.push(high);
@@ -453,14 +453,17 @@ impl Table {
             Parts::Many(split) => {
                 split.parts.iter().for_each(Part::check_invariants);
                 let len: usize = split.parts.iter().map(|part| part.len() as usize).sum();
-                assert!(len == split.len, "the words are counted");
-                assert!(split.directory.len() == 1 << split.bits, "each leading bits have a row");
+                assert!(len == split.len, "the entry count matches the parts");
+                assert!(
+                    split.directory.len() == 1 << split.bits,
+                    "the directory has a row for every prefix"
+                );
                 let shared: usize =
                     split.parts.iter().map(|part| 1 << (split.bits - part.depth())).sum();
-                assert!(shared == split.directory.len(), "the parts are all there is");
+                assert!(shared == split.directory.len(), "the parts cover the whole directory");
                 let mut before = 0;
                 for word in self.iter(0) {
-                    assert!(word.fragment() >= before, "fragments never descend");
+                    assert!(word.fragment() >= before, "fragments never decrease");
                     before = word.fragment();
                 }
             }

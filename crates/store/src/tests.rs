@@ -62,10 +62,10 @@ impl Log for Twin {
                 self.entries.insert(key.to_vec(), Entry { value, deadlines, version });
             }
             Change::Touch { key, deadlines } => {
-                self.entries.get_mut(key).expect("a touched entry is there").deadlines = deadlines;
+                self.entries.get_mut(key).expect("a touched entry exists").deadlines = deadlines;
             }
             Change::Delete { key } | Change::Expire { key } | Change::Evict { key } => {
-                assert!(self.entries.remove(key).is_some(), "a removed entry was there");
+                assert!(self.entries.remove(key).is_some(), "a removed entry existed");
             }
             Change::Clear => self.entries.retain(|key, _| Slot::of_key(key) != slot),
         }
@@ -105,12 +105,12 @@ impl Bench {
 
     fn of(limit: u64) -> Self {
         let config = EngineConfig { limit, cores: 1, value_len_max: None };
-        let mut geometry = Geometry::new(&config).expect("the configuration is good");
+        let mut geometry = Geometry::new(&config).expect("the configuration is valid");
         geometry.shards = 1;
         let budget = Budget::new(&geometry);
         let seed = HashSeed::new(7);
         let shard = Shard::new(0, geometry, seed, alloc::sync::Arc::clone(&budget));
-        let seg_bytes = u64::try_from(geometry.seg_len).expect("a length");
+        let seg_bytes = u64::try_from(geometry.seg_len).expect("length is in range");
         let large_len_min = geometry.large_len_min;
         Self { shard, twin: Twin::default(), seed, now: START, budget, seg_bytes, large_len_min }
     }
@@ -129,7 +129,7 @@ impl Bench {
         let filled = if brought < self.large_len_min { 0 } else { filled };
         let most = EVACUATIONS_MAX + filled + filled / 2;
         assert!(evacuations <= most, "{evacuations} evacuations, at most {most}");
-        assert!(self.budget.used() <= self.budget.limit(), "the limit holds");
+        assert!(self.budget.used() <= self.budget.limit(), "usage is within the limit");
         done
     }
 
@@ -158,7 +158,7 @@ impl Bench {
         let probe = self.probe(at);
         if let Some(value) = self.shard.finish_plain(&probe, key.as_bytes(), self.now) {
             let Lookup::Hit(entry) = self.shard.peek(NS, key.as_bytes(), at, self.now) else {
-                panic!("{key} is there")
+                panic!("{key} exists")
             };
             assert!(matches!(entry.value(), ValueRef::Bytes(bytes) if bytes == value));
         }
@@ -181,16 +181,16 @@ impl Bench {
                     ValueRef::Large(large) => large.chunks().flatten().copied().collect(),
                 };
                 let seen = Entry { value, deadlines: entry.deadlines(), version: entry.version() };
-                let expected = expected.expect("a hit was written");
+                let expected = expected.expect("a hit exists in the model");
                 assert_eq!(seen.version, expected.version);
-                assert!(&seen == expected, "a hit is what was written");
-                assert!(!expected.deadlines.is_expired(self.now), "a hit is alive");
+                assert!(&seen == expected, "a hit matches the model");
+                assert!(!expected.deadlines.is_expired(self.now), "a hit has not expired");
             }
             Lookup::Expired => {
-                let expected = expected.expect("an expired entry was written");
-                assert!(expected.deadlines.is_expired(self.now), "it is past its deadline");
+                let expected = expected.expect("an expired entry exists in the model");
+                assert!(expected.deadlines.is_expired(self.now), "the entry is past its deadline");
             }
-            Lookup::Miss => assert!(expected.is_none(), "a miss is explained by the log"),
+            Lookup::Miss => assert!(expected.is_none(), "a missing entry is absent from the model"),
         }
     }
 }
@@ -209,7 +209,7 @@ fn engine_equals_its_twin_under_random_operations() {
             match prng.below(100) {
                 0..=54 => {
                     let most = if prng.chance(1, 40) { 50_000 } else { 4000 };
-                    let len = usize::try_from(prng.below(most)).expect("a length");
+                    let len = usize::try_from(prng.below(most)).expect("length is in range");
                     let byte = prng.next_u64().to_le_bytes()[0];
                     let ttl = prng.below(100_000);
                     let hard = prng.chance(1, 3).then_some(UnixTime(bench.now.0 + ttl));
@@ -248,7 +248,7 @@ fn engine_equals_its_twin_under_random_operations() {
                 _ => bench.check_steps(&name),
             }
             bench.check(&name);
-            assert!(bench.budget.used() <= bench.budget.limit(), "the limit holds");
+            assert!(bench.budget.used() <= bench.budget.limit(), "usage is within the limit");
             if step % 500 == 0 {
                 bench.shard.check_invariants();
             }
@@ -259,7 +259,7 @@ fn engine_equals_its_twin_under_random_operations() {
         bench.shard.check_invariants();
         let budget = bench.budget;
         drop(bench.shard);
-        assert_eq!(budget.used(), 0, "everything is given back");
+        assert_eq!(budget.used(), 0, "all memory is released");
     }
 }
 
@@ -267,7 +267,7 @@ fn engine_equals_its_twin_under_random_operations() {
 fn scan_returns_every_entry_of_a_slot_once() {
     let mut bench = Bench::new();
     for n in 0..3000 {
-        bench.put(&format!("{{tag}}{n}"), b"value", None).expect("there is room");
+        bench.put(&format!("{{tag}}{n}"), b"value", None).expect("enough memory is available");
     }
     let (mut seen, mut from) = (Vec::new(), Some(0));
     while let Some(at) = from {
@@ -311,10 +311,10 @@ fn the_text_of_a_content_type_stays_with_its_entry_wherever_that_goes() {
             client_flags: 0,
             content_type: ContentType::Text(text.as_bytes()),
         };
-        bench.update(&key(n), Decision::Put(put)).expect("others are evicted");
+        bench.update(&key(n), Decision::Put(put)).expect("eviction frees enough memory");
         // Adding a deadline rewrites the item, because its header has no field for one.
         if n % 3 == 0 {
-            bench.update(&key(n), Decision::Touch(deadlines)).expect("there is room");
+            bench.update(&key(n), Decision::Touch(deadlines)).expect("enough memory is available");
         }
     }
     bench.shard.check_invariants();
@@ -328,7 +328,7 @@ fn the_text_of_a_content_type_stays_with_its_entry_wherever_that_goes() {
             found += 1;
         }
     }
-    assert!(found > 5000 && found < 20_000, "{found} stayed, so segments were evacuated");
+    assert!(found > 5000 && found < 20_000, "{found} entries remain, so segments were evacuated");
 }
 
 #[test]
@@ -339,20 +339,20 @@ fn backup_entries_are_kept_while_primaries_are_evicted() {
     assert_eq!(slot, kept);
     bench.shard.set_role(kept, crate::entry::Role::Backup);
     for n in 0..500 {
-        bench.put(&format!("{{kept}}{n}"), &[1; 1000], None).expect("there is room");
+        bench.put(&format!("{{kept}}{n}"), &[1; 1000], None).expect("enough memory is available");
     }
     for n in 0..40_000 {
-        bench.put(&key(n), &[2; 500], None).expect("primaries are evicted");
+        bench.put(&key(n), &[2; 500], None).expect("primary entries are evicted");
     }
     bench.shard.check_invariants();
     for n in 0..500 {
         let name = format!("{{kept}}{n}");
         bench.check(&name);
-        assert!(bench.twin.entries.contains_key(name.as_bytes()), "a backup entry stays");
+        assert!(bench.twin.entries.contains_key(name.as_bytes()), "backup entries are not evicted");
     }
     bench.shard.set_role(kept, crate::entry::Role::Primary);
     for n in 0..60_000 {
-        bench.put(&key(n), &[3; 500], None).expect("primaries are evicted");
+        bench.put(&key(n), &[3; 500], None).expect("primary entries are evicted");
     }
     bench.shard.check_invariants();
 }
@@ -361,14 +361,14 @@ fn backup_entries_are_kept_while_primaries_are_evicted() {
 fn lowered_limit_is_reached_by_ticks() {
     let mut bench = Bench::new();
     for n in 0..40_000 {
-        bench.put(&key(n), &[2; 500], None).expect("primaries are evicted");
+        bench.put(&key(n), &[2; 500], None).expect("primary entries are evicted");
     }
     let limit = 6 << 20;
     bench.budget.set_limit(limit).expect("the limit is within the engine's range");
     for _ in 0..200 {
         bench.shard.tick(bench.now, &mut bench.twin, 64);
     }
-    assert!(bench.budget.used() <= limit, "{} is used", bench.budget.used());
+    assert!(bench.budget.used() <= limit, "{} bytes are in use", bench.budget.used());
     bench.shard.check_invariants();
 }
 
@@ -386,11 +386,11 @@ fn full_engine_refuses_when_the_log_keeps_everything() {
             }
         }
     }
-    assert!(refused > 0, "there was not room for all");
+    assert!(refused > 0, "some writes are rejected");
     assert_eq!(bench.shard.stats().entries, 40_000 - refused);
     bench.shard.check_invariants();
     bench.twin.is_gated = false;
-    bench.put("after", b"value", None).expect("room can be made again");
+    bench.put("after", b"value", None).expect("eviction works again");
 }
 
 /// An engine with several shards that evicts across them as a node does.
@@ -419,7 +419,7 @@ impl Log for Stamps {
 impl Many {
     fn new(limit: u64) -> Self {
         let config = EngineConfig { limit, cores: 2, value_len_max: None };
-        let geometry = Geometry::new(&config).expect("the configuration is good");
+        let geometry = Geometry::new(&config).expect("the configuration is valid");
         let budget = Budget::new(&geometry);
         let seed = HashSeed::new(7);
         let shard = |idx| Shard::new(idx, geometry, seed, alloc::sync::Arc::clone(&budget));
@@ -435,12 +435,12 @@ impl Many {
         for _ in 0..1000 {
             match attempt(&mut self.shards[idx], &mut self.log) {
                 Err(UpdateError::NeedRoom { shard }) => {
-                    assert_ne!(shard, idx, "a shard does not send to itself");
+                    assert_ne!(shard, idx, "a shard never requests eviction from itself");
                     self.shards[shard].evict_one(START, &mut self.log);
                 }
                 done => return done,
             }
-            assert!(self.budget.used() <= self.budget.limit(), "the limit holds");
+            assert!(self.budget.used() <= self.budget.limit(), "usage is within the limit");
         }
         Err(UpdateError::Full { retry: true })
     }
@@ -468,21 +468,21 @@ impl Many {
 #[test]
 fn small_writes_find_room_beside_values_that_are_being_received() {
     let mut many = Many::new(32 << 20);
-    assert!(many.shards.len() >= 8, "a value is much more than a shard's share");
+    assert!(many.shards.len() >= 8, "the value is much larger than a shard's share");
     for n in 0..100_000 {
-        many.put(&key(n), &[1; 400]).expect("there is room");
+        many.put(&key(n), &[1; 400]).expect("enough memory is available");
     }
     // Use up the whole allowance for incoming values through a single shard.
     let writer = many
         .with_room(0, |shard, log| shard.begin_large(NS, (4_100_000, Coming::InParts), START, log));
-    let writer = writer.expect("there is room");
+    let writer = writer.expect("enough memory is available");
     for n in 0..50_000 {
-        many.put(&key(n), &[2; 400 + 16]).expect("a small write finds room");
+        many.put(&key(n), &[2; 400 + 16]).expect("a small write succeeds");
     }
     many.check();
     let before = many.budget.used();
     drop(writer);
-    assert!(before - many.budget.used() >= 4_100_000, "what was received is given back");
+    assert!(before - many.budget.used() >= 4_100_000, "dropping the writer releases its charge");
     many.check();
 }
 
@@ -504,10 +504,10 @@ fn namespaces_are_bounded() {
         })
     };
     for ns in 0..64 {
-        put(ns).expect("there is room");
+        put(ns).expect("enough memory is available");
     }
     assert_eq!(put(64), Err(UpdateError::TooManySpaces { max: 64 }));
-    put(63).expect("those that are there go on");
+    put(63).expect("existing namespaces remain writable");
     many.check();
 }
 
@@ -518,11 +518,11 @@ fn a_slot_of_many_entries_is_rebuilt_in_bounded_steps() {
     let mut most = 0;
     for n in 0..110_000 {
         let before = bench.shard.work().words_moved;
-        bench.put(&name(n), b"v", None).expect("there is room");
+        bench.put(&name(n), b"v", None).expect("enough memory is available");
         most = most.max(bench.shard.work().words_moved - before);
     }
     bench.shard.check_invariants();
-    assert!((1..=32 * 1024).contains(&most), "{most} words at a time");
+    assert!((1..=32 * 1024).contains(&most), "one write moved {most} table entries");
     let slot = Slot::of_key(b"{t}");
     let kept = bench.shard.slot_stats(NS, slot).entries;
     assert!(kept > 70_000, "{kept} entries");
@@ -530,7 +530,7 @@ fn a_slot_of_many_entries_is_rebuilt_in_bounded_steps() {
     let (mut from, mut seen, mut before) = (Some(0), 0, 0);
     while let Some(at) = from {
         from = bench.shard.scan(NS, slot, at, 3000, bench.now, |entry| {
-            assert!(entry.fragment() >= before, "in the order of the hash");
+            assert!(entry.fragment() >= before, "entries are in fragment order");
             (before, seen) = (entry.fragment(), seen + 1);
         });
     }
@@ -544,30 +544,32 @@ fn a_slot_of_many_entries_is_rebuilt_in_bounded_steps() {
     bench.shard.check_invariants();
     for n in 0..20_000 {
         bench.check(&name(n));
-        bench.put(&name(n), b"w", None).expect("there is room");
+        bench.put(&name(n), b"w", None).expect("enough memory is available");
     }
     bench.shard.clear(NS, slot, &mut bench.twin);
     while bench.shard.tick(bench.now, &mut bench.twin, 1000).more {}
     bench.shard.check_invariants();
     let budget = bench.budget;
     drop(bench.shard);
-    assert_eq!(budget.used(), 0, "everything is given back");
+    assert_eq!(budget.used(), 0, "all memory is released");
 }
 
 #[test]
 fn tables_of_entries_that_are_gone_take_no_memory() {
     let mut bench = Bench::new();
-    bench.put("warm", b"", None).expect("there is room");
+    bench.put("warm", b"", None).expect("enough memory is available");
     let before = bench.shard.space_stats(NS).table_bytes;
     for round in 0..3 {
         let until = bench.now.after(core::time::Duration::from_secs(10));
         for n in 0..5000 {
             // Each round writes to a single, different slot.
-            bench.put(&format!("{{{round}}}{n}"), b"value", Some(until)).expect("there is room");
+            bench
+                .put(&format!("{{{round}}}{n}"), b"value", Some(until))
+                .expect("enough memory is available");
         }
         bench.now = until;
         while bench.shard.tick(bench.now, &mut bench.twin, 512).more {}
-        assert_eq!(bench.shard.stats().entries, 1, "all but one have expired");
+        assert_eq!(bench.shard.stats().entries, 1, "all but one entry have expired");
         assert_eq!(bench.shard.space_stats(NS).table_bytes, before);
     }
     bench.shard.check_invariants();
@@ -578,9 +580,11 @@ fn an_entry_that_was_made_to_stay_does_not_keep_its_dead_neighbours() {
     let mut bench = Bench::new();
     let until = bench.now.after(core::time::Duration::from_secs(10));
     for n in 0..100 {
-        bench.put(&key(n), b"value", Some(until)).expect("there is room");
+        bench.put(&key(n), b"value", Some(until)).expect("enough memory is available");
     }
-    bench.update(&key(50), Decision::Touch(Deadlines::NEVER)).expect("it needs no room");
+    bench
+        .update(&key(50), Decision::Touch(Deadlines::NEVER))
+        .expect("the operation allocates nothing");
     bench.now = until.after(core::time::Duration::from_secs(1));
     while bench.shard.tick(bench.now, &mut bench.twin, 512).more {}
     assert_eq!(bench.shard.stats().entries, 1);
@@ -593,7 +597,7 @@ fn a_deadline_that_is_pushed_on_does_not_count_as_passed() {
     for round in 0..20 {
         let until = bench.now.after(core::time::Duration::from_secs(20));
         for n in 0..100 {
-            bench.put(&key(n), b"value", Some(until)).expect("there is room");
+            bench.put(&key(n), b"value", Some(until)).expect("enough memory is available");
         }
         bench.now = bench.now.after(core::time::Duration::from_secs(5));
         let moved = bench.shard.work().items_moved;
@@ -611,8 +615,8 @@ fn a_pass_over_the_segments_ends_however_many_there_are() {
     // One tick examines 256 segments.
     for (segments, ticks) in [(255, 1), (256, 1), (257, 2), (512, 2)] {
         while bench.shard.segments() < segments {
-            let name = names.next().expect("there are many");
-            bench.put(&name, &[1; 1000], Some(until)).expect("there is room");
+            let name = names.next().expect("the key iterator is infinite");
+            bench.put(&name, &[1; 1000], Some(until)).expect("enough memory is available");
         }
         let mut more = || bench.shard.tick(bench.now, &mut bench.twin, 512).more;
         let taken = (1..=4).find(|_| !more());
@@ -623,13 +627,13 @@ fn a_pass_over_the_segments_ends_however_many_there_are() {
 #[test]
 fn hits_of_look_ups_under_way_together_all_count() {
     let mut bench = Bench::new();
-    bench.put("k", b"v", None).expect("there is room");
+    bench.put("k", b"v", None).expect("enough memory is available");
     let at = bench.seed.key(b"k");
     let probes = [(); 3].map(|()| bench.probe(at));
     for (hits, probe) in (1..).zip(&probes) {
         assert!(matches!(bench.shard.finish(probe, b"k", bench.now), Lookup::Hit(_)));
         let Lookup::Hit(entry) = bench.shard.peek(NS, b"k", at, bench.now) else {
-            panic!("it is there")
+            panic!("the entry exists")
         };
         assert_eq!(entry.freq(), hits);
     }
@@ -639,22 +643,25 @@ fn hits_of_look_ups_under_way_together_all_count() {
 fn dead_space_is_given_back_while_there_is_room() {
     let mut bench = Bench::new();
     for n in 0..10_000 {
-        bench.put(&key(n), &[1; 100], None).expect("there is room");
+        bench.put(&key(n), &[1; 100], None).expect("enough memory is available");
     }
     let fresh = bench.budget.used();
     for n in (0..10_000).step_by(2) {
         // The longer value cannot be written in place, so half of every segment becomes dead.
-        bench.put(&key(n), &[2; 104], None).expect("there is room");
+        bench.put(&key(n), &[2; 104], None).expect("enough memory is available");
     }
     let before = bench.shard.work().evacuations;
     for tick in 1..=100 {
         let done = bench.shard.tick(bench.now, &mut bench.twin, 512);
-        assert!(!done.more, "nobody needs the room at once");
+        assert!(!done.more, "compaction is not urgent");
         let evacuations = bench.shard.work().evacuations - before;
-        assert!(evacuations <= 4 * tick, "so much a tick: {evacuations} in {tick}");
+        assert!(evacuations <= 4 * tick, "{evacuations} evacuations in {tick} ticks");
     }
     let after = bench.budget.used();
-    assert!(after < fresh + fresh / 4, "{after} after {fresh}");
+    assert!(
+        after < fresh + fresh / 4,
+        "{after} bytes after compaction, {fresh} before the overwrites"
+    );
     bench.shard.check_invariants();
 }
 
@@ -662,16 +669,18 @@ fn dead_space_is_given_back_while_there_is_room() {
 fn a_namespace_that_is_not_evicted_is_compacted() {
     let mut bench = Bench::new();
     let twin = &mut bench.twin;
-    bench.shard.configure(NS, None, false, bench.now, twin).expect("there is room");
+    bench.shard.configure(NS, None, false, bench.now, twin).expect("enough memory is available");
     let mut filled = 0;
     while bench.put(&key(filled), &[1; 100], None).is_ok() {
         filled += 1;
     }
     for n in (0..filled).step_by(2) {
-        bench.update(&key(n), Decision::Delete).expect("a deletion needs no room");
+        bench.update(&key(n), Decision::Delete).expect("a deletion needs no memory");
     }
     for n in 0..filled / 4 {
-        bench.put(&key(filled + n), &[1; 100], None).expect("half of the memory is dead");
+        bench
+            .put(&key(filled + n), &[1; 100], None)
+            .expect("compaction frees the dead half of memory");
     }
     bench.shard.check_invariants();
 }
@@ -681,10 +690,10 @@ fn the_longest_value_fits_what_values_in_flight_may_take() {
     let mut bench = Bench::new();
     let len = (8 << 20) / 8;
     let writer = bench.shard.begin_large(NS, (len, Coming::InParts), bench.now, &mut bench.twin);
-    drop(writer.expect("it is alone"));
-    bench.budget.set_limit(4 << 20).expect("enough for one shard");
+    drop(writer.expect("no other value is in flight"));
+    bench.budget.set_limit(4 << 20).expect("the limit is enough for one shard");
     let refused = bench.shard.begin_large(NS, (len, Coming::InParts), bench.now, &mut bench.twin);
-    assert!(matches!(refused, Err(UpdateError::TooLarge { .. })), "never, not later");
+    assert!(matches!(refused, Err(UpdateError::TooLarge { .. })), "the error is permanent");
 }
 
 #[test]
@@ -692,9 +701,12 @@ fn a_value_over_what_a_quota_can_hold_is_refused_and_evicts_nothing() {
     let mut bench = Bench::new();
     let quota: u32 = 1 << 20;
     let twin = &mut bench.twin;
-    bench.shard.configure(NS, Some(quota.into()), true, bench.now, twin).expect("there is room");
+    bench
+        .shard
+        .configure(NS, Some(quota.into()), true, bench.now, twin)
+        .expect("enough memory is available");
     for n in 0..1000 {
-        bench.put(&key(n), &[1; 100], None).expect("there is room");
+        bench.put(&key(n), &[1; 100], None).expect("enough memory is available");
     }
     let evicted = bench.shard.work().evicted;
     let value = vec![2; quota as usize - 100_000];
@@ -719,7 +731,10 @@ fn a_namespace_without_entries_is_told_its_policy_and_takes_nothing() {
     let used = bench.budget.used();
     let twin = &mut bench.twin;
     for evicts in [false, true, false] {
-        bench.shard.configure(NS, None, evicts, bench.now, twin).expect("it needs no room");
+        bench
+            .shard
+            .configure(NS, None, evicts, bench.now, twin)
+            .expect("the operation allocates nothing");
     }
     assert_eq!(bench.budget.used(), used);
     while bench.put(&key(bench.twin.version), &[1; 1000], None).is_ok() {}
@@ -740,7 +755,7 @@ fn a_table_asks_for_no_more_than_its_plan_takes_before_it_is_made() {
     }
     let mut plans = 0;
     for fragment in 0..1000 {
-        let (idx, _) = table.find(fragment << 15, |_| true).expect("it is there");
+        let (idx, _) = table.find(fragment << 15, |_| true).expect("the entry exists");
         table.remove(idx);
         let (asked, plan) =
             (table.shrunk_len(fragment << 15), table.plan_shrinking(fragment << 15));
@@ -750,7 +765,7 @@ fn a_table_asks_for_no_more_than_its_plan_takes_before_it_is_made() {
             plans += 1;
         }
     }
-    assert!(plans > 100, "it is never made smaller here");
+    assert!(plans > 100, "the table never shrinks in this test");
 }
 
 #[test]
@@ -767,6 +782,6 @@ fn directories_leave_room_for_entries() {
             Err(error) => assert_eq!(error, UpdateError::Full { retry: false }),
         }
     }
-    assert_eq!(made, 7, "half of 8 MiB are 7 directories of 512 KiB and their bookkeeping");
+    assert_eq!(made, 7, "half of 8 MiB fits 7 directories of 512 KiB plus metadata");
     assert_eq!(bench.shard.work().evicted, 0);
 }

@@ -74,7 +74,7 @@ mod tests {
     fn clocks_that_part_are_noticed_once() {
         let mut clock = NodeClock::new(1_000, 5_000);
         clock.read(1_000_001_000, 1_020_005_000);
-        assert!(!clock.take_jump(), "20 ms in a second");
+        assert!(!clock.take_jump(), "a drift of 20 ms in one second is not a jump");
         // The machine was paused for a minute, during which its boot-time clock stopped.
         clock.read(1_001_001_000, 61_020_005_000);
         assert!(clock.take_jump() && !clock.take_jump());

@@ -25,7 +25,7 @@ impl Version {
     #[must_use]
     pub fn next(self, micros: u64) -> Self {
         let next = Self((self.0 + 1).max(micros));
-        assert!(next <= Self::MAX, "a version fits 56 bits");
+        assert!(next <= Self::MAX, "a version fits in 56 bits");
         next
     }
 }

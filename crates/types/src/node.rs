@@ -35,7 +35,7 @@ impl Weight {
         #[expect(
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
-            reason = "between 1.5 and 10000.5, cut to whole hundredths"
+            reason = "the value is between 1.5 and 10000.5, and truncation rounds it to hundredths"
         )]
         let hundredths = (weight * 100.0 + 0.5) as u16;
         Self::from_hundredths(hundredths)

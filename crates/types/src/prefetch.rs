@@ -40,7 +40,7 @@ impl Hint {
         target_arch = "x86_64",
         expect(
             unsafe_code,
-            reason = "the hint is an intrinsic; it reads nothing and cannot fault"
+            reason = "the prefetch intrinsic reads nothing and cannot fault"
         )
     )]
     pub fn fetch(self, offset: usize) {

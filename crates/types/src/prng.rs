@@ -30,7 +30,7 @@ impl Prng {
     ///
     /// Panics if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
-        assert!(bound > 0, "there is a number below the bound");
+        assert!(bound > 0, "the bound is positive");
         let wide = u128::from(self.next_u64()) * u128::from(bound);
         u64::try_from(wide >> 64).unwrap_or(u64::MAX)
     }

@@ -94,7 +94,7 @@ pub fn check(wishes: &[u8]) -> u16 {
     assert!(len.is_multiple_of(ALIGN), "items are aligned");
     let mut buf = vec![FILLING; len + 16];
     draft.encode(version, &mut buf);
-    assert!(buf[len..].iter().all(|&byte| byte == FILLING), "nothing is written behind it");
+    assert!(buf[len..].iter().all(|&byte| byte == FILLING), "nothing is written past the item");
 
     let read = |buf: &[u8], deadlines: Deadlines, credit: u8| {
         let item = Item::new(buf);
@@ -106,13 +106,13 @@ pub fn check(wishes: &[u8]) -> u16 {
         if is_large {
             assert_eq!(item.handle(), handle);
         } else {
-            assert!(item.key() == key && item.value() == value, "key and value are what they were");
+            assert!(item.key() == key && item.value() == value, "key and value round-trip");
         }
         item.flags
     };
     let stored = within_range(deadlines);
     let shape = read(&buf, stored, credit);
-    assert_eq!(draft.fits_over(Item::new(&buf)), !is_large, "an item has room for itself");
+    assert_eq!(draft.fits_over(Item::new(&buf)), !is_large, "an inline item can overwrite itself");
 
     let credit = wishes.byte() & 7;
     set_credit(&mut buf, credit);
@@ -120,8 +120,8 @@ pub fn check(wishes: &[u8]) -> u16 {
     let others = wishes.deadlines();
     let has_room = (others.hard.is_none() || deadlines.hard.is_some())
         && (others.soft.is_none() || deadlines.soft.is_some());
-    assert_eq!(set_deadlines(&mut buf, others), has_room, "deadlines need their room");
+    assert_eq!(set_deadlines(&mut buf, others), has_room, "updating a deadline requires its field");
     read(&buf, if has_room { within_range(others) } else { stored }, credit);
-    assert!(buf[len..].iter().all(|&byte| byte == FILLING), "nothing is written behind it");
+    assert!(buf[len..].iter().all(|&byte| byte == FILLING), "nothing is written past the item");
     shape
 }

@@ -24,6 +24,10 @@ fn items_of_every_shape_are_decoded_as_they_were_encoded() {
     // A large item is always WIDE and never LONGKEY, because its key is stored outside the log.
     let is_possible = |shape: &u16| shape & LARGE == 0 || shape & (WIDE | LONGKEY) == WIDE;
     assert_eq!(shapes.len(), (0..=SHAPE).filter(is_possible).count(), "{shapes:?}");
-    assert_eq!(SHAPE, WIDE | TTL | SOFT | META | TYPE | LARGE | LONGKEY, "all flags are drawn");
+    assert_eq!(
+        SHAPE,
+        WIDE | TTL | SOFT | META | TYPE | LARGE | LONGKEY,
+        "all layout flags are covered"
+    );
     assert_eq!((kinds.len(), credits.len()), (16, 8));
 }

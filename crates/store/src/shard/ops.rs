@@ -44,7 +44,7 @@ impl Shard {
     ///
     /// Returns an [`UpdateError`]. The key is unchanged, except that an expired entry may have been
     /// removed.
-    #[expect(clippy::too_many_arguments, reason = "each is a different thing of the one call")]
+    #[expect(clippy::too_many_arguments, reason = "the parameters are independent")]
     pub fn update<'v, L: Log>(
         &mut self,
         ns: NamespaceId,
@@ -530,7 +530,7 @@ impl Shard {
         if is_new && queue != Queue::Backup {
             self.note_new(space_idx, target, charge);
         }
-        let value = writer.take().expect("a large put brings its writer").finish();
+        let value = writer.take().expect("a large put has a writer").finish();
         let change = change_of(target.key, ChangeValue::Large(&value), &draft);
         let version = log.append(target.ns, target.at.slot, change);
         let old = self.find(target).map(|(_, idx, word)| (idx, word));

@@ -74,11 +74,12 @@ impl Shard {
         let pool = &self.common.pool;
         assert!(
             pool.iter().all(|buf| buf.len() == self.common.geometry.seg_len),
-            "spares are whole"
+            "pooled buffers have the segment size"
         );
         let held: u64 = self.spaces.iter().map(|space| space.held).sum();
-        let spare = u64::try_from(pool.len()).expect("a length") * self.common.seg_bytes();
-        assert_eq!(held + spare, self.stats().held, "what is held is what is there");
+        let spare =
+            u64::try_from(pool.len()).expect("length is in range") * self.common.seg_bytes();
+        assert_eq!(held + spare, self.stats().held, "charged bytes match actual usage");
     }
 }
 
@@ -86,35 +87,50 @@ impl Shard {
 fn check_segments(space: &Space) {
     let mut ids = BTreeSet::new();
     let mut once = |id: u32, state: State| {
-        assert!(id > 0 && ids.insert(id), "segment {id} is in one place");
+        assert!(id > 0 && ids.insert(id), "segment {id} is in exactly one list");
         assert!(space.segs[id as usize].state == state, "segment {id} is {state:?}");
     };
     for queue in [Queue::Small, Queue::Main, Queue::Backup] {
         for &id in &space.queues[queue.idx()] {
             once(id, State::Sealed);
-            assert!(space.segs[id as usize].queue == queue, "it stands in its own queue");
+            assert!(space.segs[id as usize].queue == queue, "a sealed segment is in its own queue");
         }
         for class in 0..CLASSES {
             let id = space.open[queue.idx()][class];
             if id != 0 {
                 once(id, State::Open);
                 let seg = &space.segs[id as usize];
-                assert!(seg.queue == queue && usize::from(seg.class) == class, "it is of its row");
+                assert!(
+                    seg.queue == queue && usize::from(seg.class) == class,
+                    "an open segment matches its queue and class"
+                );
             }
         }
         let count = space.segs.iter().filter(|seg| seg.state != State::Hole && seg.queue == queue);
-        let count = u64::try_from(count.count()).expect("a count");
-        assert_eq!(count, space.seg_count[queue.idx()], "segments of {queue:?} are counted");
+        let count = u64::try_from(count.count()).expect("count is in range");
+        assert_eq!(
+            count,
+            space.seg_count[queue.idx()],
+            "the segment count of {queue:?} is correct"
+        );
     }
     for &id in &space.holes {
         once(id, State::Hole);
-        assert!(space.bufs[id as usize].is_empty(), "a hole has no memory");
+        assert!(space.bufs[id as usize].is_empty(), "a free segment id has no buffer");
     }
-    assert_eq!(ids.len(), space.segs.len() - 1, "no segment is lost");
+    assert_eq!(ids.len(), space.segs.len() - 1, "no segment id is leaked");
     let sealed = space.segs.iter().filter(|seg| seg.state == State::Sealed);
-    assert_eq!(sealed.map(|seg| seg.dead()).sum::<u64>(), space.dead, "dead bytes are counted");
+    assert_eq!(
+        sealed.map(|seg| seg.dead()).sum::<u64>(),
+        space.dead,
+        "the dead byte count is correct"
+    );
     let ttl = space.segs.iter().filter(|seg| seg.state != State::Hole && seg.class != 0).count();
-    assert_eq!(u64::try_from(ttl).expect("a count"), space.ttl_segs, "they are counted");
+    assert_eq!(
+        u64::try_from(ttl).expect("count is in range"),
+        space.ttl_segs,
+        "the TTL segment count is correct"
+    );
 }
 
 /// Asserts that every item is well formed, and that the indexed items match the tables, the
@@ -134,28 +150,32 @@ fn check_items(common: &Common, space: &Space) {
                 large_count += 1;
                 large_bytes[seg.queue.idx()] +=
                     held.value.charge() + Held::key_charge(held.key.len());
-                assert_eq!(held.value.len(), item.value_len(), "the length is the value's");
+                assert_eq!(
+                    held.value.len(),
+                    item.value_len(),
+                    "the header has the large value's length"
+                );
             }
             if !is_found(common, space, item, held, location) {
                 continue;
             }
             entries += 1;
-            live += u32::try_from(item.len()).expect("items are short");
+            live += u32::try_from(item.len()).expect("item length fits in u32");
             timeless += u32::from(item.hard().is_none());
             assert!(!item.is_large() || held.is_some(), "a live large item has its value");
             if seg.class != 0 {
                 let hard = item.hard().map_or(0, |hard| hard.0);
-                assert!(hard <= seg.max_deadline, "no item outlives the bound of its segment");
+                assert!(hard <= seg.max_deadline, "no deadline exceeds the segment's maximum");
             }
         }
-        assert_eq!(offset, seg.len as usize, "segment {id} is items and nothing else");
-        assert!(seg.class == 0 || timeless <= seg.timeless, "the timeless are counted");
-        assert!(live <= seg.live, "what words point to is live");
-        assert!(!space.detached.is_empty() || live == seg.live, "and nothing else is");
+        assert_eq!(offset, seg.len as usize, "segment {id} contains only whole items");
+        assert!(seg.class == 0 || timeless <= seg.timeless, "items without a deadline are counted");
+        assert!(live <= seg.live, "every indexed item counts as live");
+        assert!(!space.detached.is_empty() || live == seg.live, "only indexed items count as live");
     }
-    assert_eq!(entries, space.entries, "every word points to an item of its key");
-    assert_eq!(large_bytes, space.large_bytes, "bytes of large values are counted");
-    assert_eq!(large_count, space.handles.iter().count(), "every handle has its item");
+    assert_eq!(entries, space.entries, "every table entry points to an item with its key");
+    assert_eq!(large_bytes, space.large_bytes, "the large value byte counts are correct");
+    assert_eq!(large_count, space.handles.iter().count(), "every handle belongs to an item");
 }
 
 /// Returns whether a table entry with the fragment of the item's key points to `location`.

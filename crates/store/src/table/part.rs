@@ -166,7 +166,7 @@ impl Part {
                 core::mem::swap(place, &mut carried);
             }
         }
-        unreachable!("room was checked before an insert")
+        unreachable!("the caller checks capacity before inserting")
     }
 
     /// Removes the entry at `idx` and shifts the displaced entries after it back by one.
@@ -211,7 +211,7 @@ impl Part {
 
     /// Plans a part for the given sorted entries, with spare capacity.
     pub(super) fn plan_of(words: &[TableEntry], depth: u32) -> Plan {
-        let len = u32::try_from(words.len()).expect("a part is short");
+        let len = u32::try_from(words.len()).expect("the part length fits in u32");
         let mut cap = 2;
         while cap * 3 < len * 4 {
             cap = cap_after(cap);
@@ -310,15 +310,18 @@ impl Part {
                 continue;
             }
             len += 1;
-            assert!(word.fragment() >= before, "fragments never descend");
+            assert!(word.fragment() >= before, "fragments never decrease");
             before = word.fragment();
             let home = self.home(before);
-            assert!(home <= idx, "no word stands left of its home");
+            assert!(home <= idx, "no entry is before its home position");
             let gap = self.words[home..idx].iter().any(|word| word.load(Relaxed) == 0);
-            assert!(!gap, "a word is reached from its home");
+            assert!(!gap, "no gap separates an entry from its home position");
         }
-        assert!(len == self.len(), "the words are counted");
-        assert!(self.depth() >= DEPTH_MAX || len <= PART_CAP_MAX, "a part is bounded");
+        assert!(len == self.len(), "the entry count is correct");
+        assert!(
+            self.depth() >= DEPTH_MAX || len <= PART_CAP_MAX,
+            "the part is within the size limit"
+        );
     }
 }
 

@@ -25,7 +25,7 @@ const COPIED_MAX: u64 = 64 * 1024;
 /// `is_kept` means that some entries may not be removed. Those are always copied, and an evacuation
 /// may run out of memory and be followed by one in another namespace.
 pub(super) fn check(geometry: &Geometry, call: Call, is_kept: bool, work: Work) {
-    let seg_bytes = u64::try_from(geometry.seg_len).expect("a length");
+    let seg_bytes = u64::try_from(geometry.seg_len).expect("length is in range");
     let (evacuations, copied) = match call {
         Call::Update | Call::Tick | Call::Configure => (EVACUATIONS_MAX, COPIED_MAX),
         // A large value raises the limits in proportion to its size (docs/design/engine.md).
@@ -58,7 +58,7 @@ struct Full {
 impl Full {
     fn new() -> Self {
         let config = EngineConfig { limit: 8 << 20, cores: 1, value_len_max: None };
-        let mut geometry = Geometry::new(&config).expect("the configuration is good");
+        let mut geometry = Geometry::new(&config).expect("the configuration is valid");
         // With this size, four segments exceed the copy limit of a call.
         geometry.seg_len = 32 * KIB;
         geometry.large_len_min = geometry.seg_len / 4;
@@ -68,8 +68,8 @@ impl Full {
     /// Returns a key in one of three slots of shard 0, so that all eviction happens in that shard.
     fn key(&self, ns: u16, n: u64) -> Key {
         let is_there = |tag: &u64| self.world.geometry.shard_of(slot_of(*tag)) == 0;
-        let tag = (0..).filter(is_there).nth(usize::try_from(n % 3).expect("an index"));
-        let bytes = format!("{{{}}}{n}", tag.expect("there are many")).into_bytes();
+        let tag = (0..).filter(is_there).nth(usize::try_from(n % 3).expect("index is in range"));
+        let bytes = format!("{{{}}}{n}", tag.expect("the tag iterator is infinite")).into_bytes();
         self.world.key(NamespaceId(ns), bytes)
     }
 
@@ -83,13 +83,13 @@ impl Full {
             content_type: ContentTypeId::NONE,
             version: Version(0),
         };
-        self.world.put(key, &content).expect("there is room");
+        self.world.put(key, &content).expect("enough memory is available");
     }
 
     /// Returns the minimum namespace quota for one shard, in bytes.
     fn quota_min(&self) -> u64 {
         let geometry = &self.world.geometry;
-        geometry.quota_min() / u64::try_from(geometry.shards).expect("a count")
+        geometry.quota_min() / u64::try_from(geometry.shards).expect("count is in range")
     }
 
     fn evacuations(&self, call: &str) -> u64 {
@@ -111,7 +111,7 @@ fn calls_on_a_full_shard_do_no_more_than_they_may() {
     for n in 0..60_000 {
         let name = full.prng.below(12_000);
         let key = full.key(0, name);
-        let (ttl, len) = (n % 4 == 0, 100 + usize::try_from(n % 900).expect("a length"));
+        let (ttl, len) = (n % 4 == 0, 100 + usize::try_from(n % 900).expect("length is in range"));
         full.put(&key, len, ttl.then_some(5000 + n % 3000));
         full.world.check_key(&key, true);
         full.world.check_key(&key, true);
@@ -119,7 +119,7 @@ fn calls_on_a_full_shard_do_no_more_than_they_may() {
     assert!(full.evacuations("update") >= 2, "some writes evacuate several segments");
     for n in 0..200 {
         let key = full.key(0, 100_000 + n % 7);
-        full.put(&key, 200_000 + usize::try_from(n).expect("a length") * 1000, None);
+        full.put(&key, 200_000 + usize::try_from(n).expect("length is in range") * 1000, None);
     }
     assert!(full.evacuations("large") > EVACUATIONS_MAX, "a large value may need many segments");
     for wave in 0..4 {
@@ -135,14 +135,16 @@ fn calls_on_a_full_shard_do_no_more_than_they_may() {
     let (now, quota) = (full.world.twin.now, full.quota_min());
     let mut calls = 0;
     while !full.world.call(idx, Call::Configure, |shard, twin| {
-        shard.configure(NamespaceId(0), Some(quota), true, now, twin).expect("there is room")
+        shard
+            .configure(NamespaceId(0), Some(quota), true, now, twin)
+            .expect("enough memory is available")
     }) {
         calls += 1;
     }
-    assert!(calls > 10, "a lower quota is reached in steps: {calls}");
-    full.world.budget.set_limit(6 << 20).expect("it is within the range");
+    assert!(calls > 10, "a lowered quota is reached in steps: {calls} calls");
+    full.world.budget.set_limit(6 << 20).expect("the limit is within the engine's range");
     while full.tick(idx) {}
-    assert!(full.world.budget.used() <= full.world.budget.limit(), "a lower limit is reached");
+    assert!(full.world.budget.used() <= full.world.budget.limit(), "the lowered limit is reached");
     full.world.end();
 }
 
@@ -155,7 +157,9 @@ fn namespace_can_be_written_after_its_quota_was_lowered_far() {
     }
     let (now, quota) = (full.world.twin.now, full.quota_min());
     while !full.world.call(0, Call::Configure, |shard, twin| {
-        shard.configure(NamespaceId(0), Some(quota), true, now, twin).expect("there is room")
+        shard
+            .configure(NamespaceId(0), Some(quota), true, now, twin)
+            .expect("enough memory is available")
     }) {}
     for n in 0..100 {
         while full.tick(0) {}
@@ -163,7 +167,7 @@ fn namespace_can_be_written_after_its_quota_was_lowered_far() {
         full.put(&key, 10, None);
     }
     let held = full.world.shards[0].space_stats(NamespaceId(0)).held;
-    assert!(held <= quota, "{held} of {quota} bytes are held");
+    assert!(held <= quota, "{held} bytes are charged against a quota of {quota}");
     full.world.end();
 }
 
@@ -181,7 +185,7 @@ fn a_call_that_enlarges_a_table_makes_no_other_much_smaller() {
     };
     let delete = |full: &mut Full, tag: usize, n: u64| {
         let key = key(full, tag, n);
-        full.world.update(&key, Call::Update, |_| Decision::Delete).expect("it is there");
+        full.world.update(&key, Call::Update, |_| Decision::Delete).expect("the entry exists");
     };
     let table_bytes = |full: &Full, tag: usize| {
         full.world.shards[0].slot_stats(NamespaceId(0), slot_of(tags[tag])).table_bytes

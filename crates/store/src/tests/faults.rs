@@ -71,7 +71,7 @@ fn script(world: &mut World) {
             10 | 20 => {
                 world.begin(key.ns, slot, content.value.clone());
                 if let Some(mut incoming) = world.incoming.pop() {
-                    let mut writer = incoming.writer.take().expect("it was just begun");
+                    let mut writer = incoming.writer.take().expect("the writer was just created");
                     writer.write(&incoming.value);
                     let _maybe = world.commit(&key, writer, &content);
                 }
@@ -119,13 +119,13 @@ fn nothing_is_lost_or_leaked_when_the_budget_refuses_at_any_point() {
             let is_over = world.budget.refuse_in.swap(0, Relaxed) > 0;
             // The engine must still accept writes after the failure.
             let (key, content) = (key(&world, 1), content(&world, 1, 100));
-            world.put(&key, &content).expect("there is room again");
+            world.put(&key, &content).expect("writes succeed after the fault");
             world.end();
             if is_over {
                 break;
             }
         }
-        assert!(nth > 60, "{nth} grants were asked for");
+        assert!(nth > 60, "the script made {nth} charges");
     }
 }
 
@@ -135,24 +135,24 @@ fn panic_of_a_decision_leaves_everything_as_it_was() {
     let mut prng = Prng::new(1);
     let names = 300;
     for n in 0..names {
-        let len = usize::try_from(prng.below(1500)).expect("a length");
+        let len = usize::try_from(prng.below(1500)).expect("length is in range");
         let (key, content) = (key(&world, n), content(&world, n, len));
-        world.put(&key, &content).expect("there is room");
+        world.put(&key, &content).expect("enough memory is available");
     }
     world.twin.now.0 += 1000;
     let (tables, used) = (world.twin.tables.clone(), world.budget.used());
     for n in (0..names + 20).step_by(29) {
         let key = key(&world, n);
         let panicked = catch_unwind(AssertUnwindSafe(|| {
-            world.update(&key, Call::Update, |_| panic!("the caller's mistake"))
+            world.update(&key, Call::Update, |_| panic!("injected panic"))
         }));
-        assert!(panicked.is_err(), "the panic is the caller's");
+        assert!(panicked.is_err(), "the panic propagates to the caller");
         world.check_all();
     }
-    assert!(world.twin.tables == tables && world.budget.used() == used, "nothing has happened");
+    assert!(world.twin.tables == tables && world.budget.used() == used, "the state is unchanged");
     for n in 0..names {
         let (key, content) = (key(&world, n), content(&world, n, 700));
-        world.put(&key, &content).expect("there is room");
+        world.put(&key, &content).expect("enough memory is available");
     }
     world.end();
 }
@@ -173,9 +173,10 @@ fn log_that_often_keeps_entries_loses_none() {
             let odds = 1 + prng.below(8);
             world.twin.gates.clear();
             world.twin.gates.extend(slots.iter().filter(|_| prng.chance(odds, 8)));
-            let at = usize::try_from(prng.below(u64::try_from(keys.len()).expect("a count")));
-            let key = &keys[at.expect("an index")];
-            let len = usize::try_from(prng.below(900)).expect("a length");
+            let at =
+                usize::try_from(prng.below(u64::try_from(keys.len()).expect("count is in range")));
+            let key = &keys[at.expect("index is in range")];
+            let len = usize::try_from(prng.below(900)).expect("length is in range");
             let content = content(&world, prng.below(50), len);
             match world.put(key, &content) {
                 Ok(_) => stored += 1,
@@ -188,9 +189,9 @@ fn log_that_often_keeps_entries_loses_none() {
             }
             world.check_accounts();
         }
-        assert!(stored > 4 * refused, "{stored} stored, {refused} refused");
+        assert!(stored > 4 * refused, "{stored} stored, {refused} rejected");
         let evicted = world.twin.losses.evicted;
-        assert!(evicted > 300, "entries that may go do: {evicted} of {stored}");
+        assert!(evicted > 300, "removable entries are evicted: {evicted} of {stored}");
         world.end();
     }
 }
@@ -203,7 +204,7 @@ fn expired_entries_that_have_to_be_kept_do_not_stop_eviction() {
     for n in 0..60 {
         let content = content(&world, 3 * n, 300);
         let key = world.key(NamespaceId(0), format!("{{tag}}{n}").into_bytes());
-        world.put(&key, &content).expect("there is room");
+        world.put(&key, &content).expect("enough memory is available");
     }
     world.twin.gates.insert(kept);
     world.twin.now.0 += 10_000;
@@ -212,10 +213,10 @@ fn expired_entries_that_have_to_be_kept_do_not_stop_eviction() {
     let others: Vec<Key> = others.take(6000).collect();
     for key in &others {
         let content = Content { deadlines: Deadlines::NEVER, ..content(&world, 1, 300) };
-        world.put(key, &content).expect("others are evicted");
+        world.put(key, &content).expect("other entries are evicted");
     }
     assert!(world.twin.losses.evicted > 3000, "memory is full");
     let table = &world.twin.tables[&(NamespaceId(0), kept)];
-    assert_eq!(table.len(), 60, "what has to be kept is kept");
+    assert_eq!(table.len(), 60, "unremovable entries remain");
     world.end();
 }

@@ -10,7 +10,7 @@ use crate::entry::Role;
 fn a_reserved_table_is_not_built_again_while_it_is_filled() {
     for count in [3, 120, 6000, 70_000] {
         let mut bench = Bench::of(64 << 20);
-        bench.put("other", b"v", None).expect("there is room");
+        bench.put("other", b"v", None).expect("enough memory is available");
         let mut keys: Vec<_> = (0..count).map(|number| format!("{{a}}{number}")).collect();
         keys.sort_by_key(|key| bench.seed.key(key.as_bytes()).fragment());
         for part in keys.chunks(30) {
@@ -19,9 +19,13 @@ fn a_reserved_table_is_not_built_again_while_it_is_filled() {
         }
         // An entry moves at most once, if its part receives more than its expected share.
         let moved = bench.shard.work().words_moved;
-        assert!(moved <= count, "{moved} words of {count} were moved");
+        assert!(moved <= count, "{moved} of {count} table entries were moved");
         let stats = bench.shard.slot_stats(NS, bench.seed.key(b"a").slot);
-        assert!(stats.table_bytes <= 12 * count + 16, "{} bytes for {count}", stats.table_bytes);
+        assert!(
+            stats.table_bytes <= 12 * count + 16,
+            "{} table bytes for {count} entries",
+            stats.table_bytes
+        );
         keys.iter().for_each(|key| bench.check(key));
         bench.shard.check_invariants();
     }
@@ -30,7 +34,7 @@ fn a_reserved_table_is_not_built_again_while_it_is_filled() {
 #[test]
 fn a_reserve_beyond_reason_takes_one_part_and_goes_with_its_slot() {
     let mut bench = Bench::new();
-    bench.put("other", b"v", None).expect("there is room");
+    bench.put("other", b"v", None).expect("enough memory is available");
     let (at, before) = (bench.seed.key(b"a"), bench.budget.used());
     bench.shard.reserve(NS, at, u64::MAX);
     assert!((1..300 << 10).contains(&(bench.budget.used() - before)));
@@ -46,14 +50,19 @@ fn what_was_cleared_can_wait_unless_the_engine_or_the_namespace_is_nearly_full()
         [(9000, None, false), (9000, Some(3 << 19), true), (55_000, None, true)]
     {
         let mut bench = Bench::new();
-        bench.shard.configure(NS, quota, true, bench.now, &mut bench.twin).expect("there is room");
+        bench
+            .shard
+            .configure(NS, quota, true, bench.now, &mut bench.twin)
+            .expect("enough memory is available");
         for number in 0..count {
-            bench.put(&format!("{{a}}{number}"), &[0; 100], None).expect("there is room");
+            bench
+                .put(&format!("{{a}}{number}"), &[0; 100], None)
+                .expect("enough memory is available");
         }
         bench.shard.clear(NS, bench.seed.key(b"a").slot, &mut bench.twin);
         let tick = bench.shard.tick(bench.now, &mut bench.twin, 64);
         assert!(tick.more && tick.handled >= 64);
-        assert_eq!(tick.is_urgent, is_needed, "{count} entries, a quota of {quota:?}");
+        assert_eq!(tick.is_urgent, is_needed, "{count} entries, quota {quota:?}");
         assert_eq!(tick.unneeded, if is_needed { 0 } else { tick.handled });
         bench.shard.check_invariants();
     }
@@ -75,9 +84,12 @@ fn most_new_entries_of_a_copy_are_added_the_short_way_and_no_others() {
     let added = keys.iter().filter(|key| add(&mut bench, key)).count();
     assert!(
         (4900..5000).contains(&added),
-        "{added}: the others open a segment or enlarge the table"
+        "{added} took the fast path: the rest should open a segment or grow the table"
     );
-    assert!(!keys.iter().any(|key| add(&mut bench, key)), "they are there");
-    assert!(!(0..9).any(|number| add(&mut bench, &format!("{{b}}{number}"))), "it is no copy");
+    assert!(!keys.iter().any(|key| add(&mut bench, key)), "existing keys take the slow path");
+    assert!(
+        !(0..9).any(|number| add(&mut bench, &format!("{{b}}{number}"))),
+        "primary slots take the slow path"
+    );
     bench.shard.check_invariants();
 }

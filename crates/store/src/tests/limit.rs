@@ -100,7 +100,8 @@ impl Engine {
 
     fn step(&mut self, prng: &mut Prng) {
         let index = |prng: &mut Prng, below: usize| {
-            usize::try_from(prng.below(u64::try_from(below).expect("a count"))).expect("a count")
+            usize::try_from(prng.below(u64::try_from(below).expect("count is in range")))
+                .expect("count is in range")
         };
         let key_idx = index(prng, self.keys.len());
         let slot = self.keys[key_idx].1.slot;
@@ -116,7 +117,7 @@ impl Engine {
                 let (key, at) = &self.keys[key_idx];
                 let (shard, log) = (&mut self.shards[idx], &mut self.log);
                 let done = shard.update(NS, key, *at, self.now, log, |_| Decision::Delete);
-                done.expect("a deletion needs no room");
+                done.expect("a deletion needs no memory");
             }
             900..=949 => {
                 let (key, at) = self.keys[key_idx].clone();
@@ -156,7 +157,7 @@ fn limit_holds_after_every_one_of_a_million_calls() {
     let mut engine = Engine::new();
     let spare = 900 * 1024;
     let ballast = engine.budget.limit() - engine.budget.used() - spare;
-    assert!(engine.budget.charge(ballast), "there was room");
+    assert!(engine.budget.charge(ballast), "the ballast fits in the budget");
     let mut prng = Prng::new(1);
     let mut fullest = 0;
     for _ in 0..STEPS {
@@ -164,14 +165,18 @@ fn limit_holds_after_every_one_of_a_million_calls() {
         fullest = fullest.max(engine.budget.used());
     }
     engine.shards.iter().for_each(Shard::check_deeply);
-    let (limit, seg_bytes) = (SMALL.limit, u64::try_from(SMALL.seg_len).expect("a length"));
-    assert!(fullest > limit - limit / 25 - seg_bytes, "all but the reserve was used: {fullest}");
+    let (limit, seg_bytes) =
+        (SMALL.limit, u64::try_from(SMALL.seg_len).expect("length is in range"));
+    assert!(
+        fullest > limit - limit / 25 - seg_bytes,
+        "all memory except the reserve was used: {fullest} bytes"
+    );
     let evicted: u64 = engine.shards.iter().map(|shard| shard.work().evicted).sum();
-    assert!(evicted > STEPS / 10, "memory is full all the time: {evicted} evictions");
-    assert!(engine.full < STEPS / 10, "and most writes find room: {} do not", engine.full);
+    assert!(evicted > STEPS / 10, "memory stays full: {evicted} evictions");
+    assert!(engine.full < STEPS / 10, "most writes succeed: {} failed", engine.full);
     let Engine { shards, budget, writers, .. } = engine;
     drop((shards, writers));
-    assert_eq!(budget.used(), ballast, "everything is given back");
+    assert_eq!(budget.used(), ballast, "all memory is released");
 }
 
 #[test]
@@ -180,20 +185,23 @@ fn reserve_is_for_entries_of_backup_slots() {
     let backup = engine.keys[0].1.slot;
     let idx = SMALL.shard_of(backup);
     let ballast = engine.budget.limit() - engine.budget.used() - 700 * 1024;
-    assert!(engine.budget.charge(ballast), "there was room");
+    assert!(engine.budget.charge(ballast), "the ballast fits in the budget");
     let ceiling = engine.budget.limit() - engine.budget.limit() / 25;
     engine.shards[idx].set_role(backup, Role::Backup);
     for n in 1..engine.keys.len() {
         engine.put(n, 400, None);
-        assert!(engine.budget.used() <= ceiling, "entries of primaries leave the reserve");
+        assert!(engine.budget.used() <= ceiling, "primary entries do not use the reserve");
     }
-    assert_eq!(engine.full, 0, "primaries are evicted");
+    assert_eq!(engine.full, 0, "primary entries are evicted");
     let room = engine.budget.limit() - engine.budget.used();
-    assert!(room < 3 * engine.budget.limit() / 50, "and use the rest: {room} bytes are left");
+    assert!(
+        room < 3 * engine.budget.limit() / 50,
+        "primary entries use all other memory: {room} bytes are free"
+    );
     assert!(!engine.budget.has_room(room) && engine.budget.ceiling(BudgetClass::Backup) > ceiling);
     // Backup entries are never evicted, so every applied entry must still exist.
     let seed = HashSeed::new(7);
-    let tag = alloc::string::String::from_utf8(engine.keys[0].0.clone()).expect("keys are text");
+    let tag = alloc::string::String::from_utf8(engine.keys[0].0.clone()).expect("keys are UTF-8");
     engine.keys = (0..400u32)
         .map(|n| format!("{{{tag}}}{n}").into_bytes())
         .map(|key| (key.clone(), seed.key(&key)))
@@ -201,16 +209,16 @@ fn reserve_is_for_entries_of_backup_slots() {
     for n in 0..engine.keys.len() {
         engine.put(n, 400, None);
     }
-    assert!(engine.budget.used() > ceiling, "they use the reserve");
+    assert!(engine.budget.used() > ceiling, "backup entries use the reserve");
     let applied = 400 - engine.full;
     assert_eq!(engine.shards[idx].slot_stats(NS, backup).entries, applied);
-    assert!(applied > 200, "there was room for {applied}");
+    assert!(applied > 200, "{applied} backup entries were applied");
     engine.shards[idx].set_role(backup, Role::Primary);
     engine.shards.iter().for_each(Shard::check_deeply);
     assert_eq!(
         engine.budget.ceiling(BudgetClass::Common),
         engine.budget.limit(),
-        "no backup, no reserve"
+        "there is no reserve without backup slots"
     );
     assert_eq!(Slot::of_key(&engine.keys[0].0), backup);
 }

@@ -96,7 +96,8 @@ impl Run {
             let slot = Slot::of_key(format!("{tag}").as_bytes());
             geometry.shard_of(slot).is_multiple_of((geometry.shards / 4).max(1))
         };
-        let tags = (0..).filter(is_used).take(usize::try_from(TAGS).expect("a count")).collect();
+        let tags =
+            (0..).filter(is_used).take(usize::try_from(TAGS).expect("count is in range")).collect();
         Self { world, prng, weights, tags }
     }
 
@@ -117,11 +118,12 @@ impl Run {
     }
 
     fn len(&mut self, below: usize) -> usize {
-        usize::try_from(self.prng.below(u64::try_from(below).expect("a length"))).expect("a length")
+        usize::try_from(self.prng.below(u64::try_from(below).expect("length is in range")))
+            .expect("length is in range")
     }
 
     fn namespace(&mut self) -> NamespaceId {
-        NamespaceId(u16::try_from(self.prng.below(NAMESPACES)).expect("a number"))
+        NamespaceId(u16::try_from(self.prng.below(NAMESPACES)).expect("number is in range"))
     }
 
     fn slot(&mut self) -> Slot {
@@ -167,7 +169,8 @@ impl Run {
             value,
             kind: rarely(&mut self.prng, 5).to_le_bytes()[0],
             deadlines: self.deadlines(),
-            client_flags: u32::try_from(rarely(&mut self.prng, 1 << 32)).expect("four bytes"),
+            client_flags: u32::try_from(rarely(&mut self.prng, 1 << 32))
+                .expect("the flags fit in u32"),
             content_type: ContentTypeId(
                 u16::try_from(rarely(&mut self.prng, u64::from(u16::MAX))).expect("two"),
             ),
@@ -226,7 +229,7 @@ impl Run {
                 assert_eq!(entry.map(|entry| entry.deadlines), Some(deadlines));
             }
             Ok(Outcome::Kept) => {}
-            Ok(outcome) => panic!("{outcome:?} of a touch"),
+            Ok(outcome) => panic!("unexpected outcome of a touch: {outcome:?}"),
             Err(error) => self.check_error(error, false),
         }
     }
@@ -249,15 +252,15 @@ impl Run {
         }
         let at = self.len(self.world.incoming.len());
         let incoming = &mut self.world.incoming[at];
-        let writer = incoming.writer.as_mut().expect("a value under way has its writer");
+        let writer = incoming.writer.as_mut().expect("an incoming value has a writer");
         if writer.remaining() > 0 && !self.prng.chance(1, 8) {
             let start = incoming.value.len() - writer.remaining();
-            let some = usize::try_from(self.prng.below(20_000)).expect("a length");
+            let some = usize::try_from(self.prng.below(20_000)).expect("length is in range");
             writer.write(&incoming.value[start..][..some.min(writer.remaining())]);
             return;
         }
         let mut incoming = self.world.incoming.swap_remove(at);
-        let writer = incoming.writer.take().expect("a value under way has its writer");
+        let writer = incoming.writer.take().expect("an incoming value has a writer");
         if writer.remaining() > 0 {
             return; // simulates a sender that disconnected
         }
@@ -265,7 +268,8 @@ impl Run {
         (key.ns, key.bytes) = (incoming.ns, Vec::from(*b"{")); // in the slot that the writer was created for
         let tag =
             self.tags.iter().find(|tag| Slot::of_key(format!("{tag}").as_bytes()) == incoming.slot);
-        key.bytes = format!("{{{}}}large", tag.expect("it was begun for a tag")).into_bytes();
+        key.bytes =
+            format!("{{{}}}large", tag.expect("the slot belongs to one of the tags")).into_bytes();
         let key = self.world.key(key.ns, key.bytes);
         let content = Content { value: incoming.value, ..self.content() };
         if let Err(error) = self.world.commit(&key, writer, &content) {
@@ -300,7 +304,7 @@ impl Run {
     fn limit(&mut self) {
         let whole = self.world.geometry.limit;
         let limit = whole - whole / 12 + self.prng.below(whole / 6);
-        self.world.budget.set_limit(limit).expect("it is within the range");
+        self.world.budget.set_limit(limit).expect("the limit is within the engine's range");
     }
 
     fn gate(&mut self) {
@@ -408,7 +412,7 @@ fn small_engine_equals_its_twin_under_operations_of_all_kinds() {
 fn engine_of_any_number_of_shards_equals_its_twin() {
     for (seed, cores) in [(100, 1), (101, 1), (102, 4), (103, 4)] {
         let config = EngineConfig { limit: 8 << 20, cores, value_len_max: None };
-        let geometry = Geometry::new(&config).expect("the configuration is good");
+        let geometry = Geometry::new(&config).expect("the configuration is valid");
         run(seed, (geometry, 5 << 20), 10_000, 2000).end();
     }
 }
@@ -421,6 +425,6 @@ fn same_seed_same_calls_same_state() {
             world.shards.iter().map(|shard| (shard.stats(), shard.work())).collect();
         (world.twin.tables, stats, world.budget.used())
     };
-    assert!(outcome(3) == outcome(3), "nothing but seed and calls decides");
-    assert!(outcome(3) != outcome(4), "and they do");
+    assert!(outcome(3) == outcome(3), "the seed and the calls determine the state");
+    assert!(outcome(3) != outcome(4), "different seeds give different states");
 }

@@ -16,7 +16,7 @@ impl Many {
         if matches!(shard.lookup(NS, key.as_bytes(), at, START), Lookup::Hit(_)) {
             return true;
         }
-        self.put(key, value).expect("a small value finds room");
+        self.put(key, value).expect("a small write succeeds");
         false
     }
 
@@ -42,9 +42,12 @@ fn of_a_loop_longer_than_memory_a_part_stays_and_nothing_is_copied_for_it() {
     }
     let (moved_before, evicted_before) = many.moved_and_evicted();
     let hits = many.turn(keys, &[1; 300]);
-    assert!(hits * 5 > keys, "{hits} of {keys} keys, where memory holds a third");
+    assert!(hits * 5 > keys, "{hits} hits for {keys} keys, of which a third fit in memory");
     let (moved, evicted) = many.moved_and_evicted();
-    assert!((moved - moved_before) * 100 < evicted - evicted_before, "{moved} {evicted}");
+    assert!(
+        (moved - moved_before) * 100 < evicted - evicted_before,
+        "{moved} moved, {evicted} evicted"
+    );
     many.shards.iter().for_each(super::Shard::check_deeply);
 }
 
@@ -59,7 +62,7 @@ fn what_is_used_now_takes_the_place_of_what_was() {
     for _ in 0..10 {
         hot(&mut many);
     }
-    assert!(hot(&mut many) > keys / 4 * 9 / 10, "a quarter of memory is used, and stays");
+    assert!(hot(&mut many) > keys / 4 * 9 / 10, "a hot set of a quarter of memory stays cached");
 }
 
 #[test]
@@ -78,11 +81,11 @@ fn new_entries_have_credit_only_when_they_are_far_shorter_than_the_mean() {
     let mean = 400 * 16;
     assert_eq!([credit(mean, 400), credit(mean, 200), credit(mean, 60)], [0, 1, 6]);
     assert_eq!([credit_new(mean, 200), credit_new(mean, 60), credit_new(mean, 20)], [0, 1, 4]);
-    assert_eq!(credit_new(0, 20), 0, "before the first entry there is no mean");
+    assert_eq!(credit_new(0, 20), 0, "there is no mean before the first entry");
     let mut many = Many::new(LIMIT);
     for n in 0..40_000u64 {
         let value: &[u8] = if n % 10 == 0 { &[1; 10] } else { &[1; 600] };
-        many.put(&format!("key {n}"), value).expect("there is room");
+        many.put(&format!("key {n}"), value).expect("enough memory is available");
     }
     let is_in = |n: u64| {
         let key = format!("key {n}");
@@ -92,5 +95,5 @@ fn new_entries_have_credit_only_when_they_are_far_shorter_than_the_mean() {
     };
     let short = (0..4000).filter(|&n| is_in(n * 10)).count();
     let long = (0..4000).filter(|&n| is_in(n * 10 + 1)).count();
-    assert!(short > 2 * long, "{short} short ones and {long} long ones");
+    assert!(short > 2 * long, "{short} short and {long} long entries remain");
 }

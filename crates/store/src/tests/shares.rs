@@ -23,7 +23,7 @@ const WAIT_MS: u64 = 1000;
 /// classes.
 fn geometry(segments: usize) -> Geometry {
     let seg_len = 16 * KIB;
-    let limit = u64::try_from(segments * seg_len).expect("a limit");
+    let limit = u64::try_from(segments * seg_len).expect("the limit fits in u64");
     Geometry { limit, seg_len, shards: 1, value_len_max: 128 * KIB, large_len_min: seg_len / 4 }
 }
 
@@ -59,7 +59,7 @@ impl Mixed {
             content_type: ContentTypeId::NONE,
             version: Version(0),
         };
-        self.world.put(&key, &content).expect("there is room");
+        self.world.put(&key, &content).expect("enough memory is available");
     }
 
     /// Advances the clock and ticks as a worker does, repeating immediately while work remains.
@@ -70,7 +70,7 @@ impl Mixed {
         for (expired, rest_ms) in self.world.shards[0].expired_parts(now) {
             assert!(
                 expired <= 256 / 3 || rest_ms <= WAIT_MS,
-                "{expired} of 256 parts are expired, and the rest is not for {rest_ms} ms"
+                "{expired}/256 of a segment has expired, and the rest expires in {rest_ms} ms"
             );
             self.most = self.most.max(if rest_ms > WAIT_MS { expired } else { 0 });
             self.seen += 1;
@@ -98,16 +98,16 @@ fn check(segments: usize, for_ms: u64, mut draw: impl FnMut(&mut Prng) -> (usize
                 Some(_) => Decision::Touch(touch),
                 None => Decision::Keep,
             });
-            done.expect("an entry with a deadline has room for another");
+            done.expect("an existing deadline is updated in place");
         }
     }
-    assert!(mixed.seen > 100, "{} segments were seen", mixed.seen);
-    assert!(mixed.most > 0, "some were partly expired");
+    assert!(mixed.seen > 100, "{} segments were observed", mixed.seen);
+    assert!(mixed.most > 0, "some segments were partly expired");
     mixed.world.end();
 }
 
 fn len(prng: &mut Prng) -> usize {
-    usize::try_from(200 + prng.below(400)).expect("a length")
+    usize::try_from(200 + prng.below(400)).expect("length is in range")
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn what_expires_together_is_given_back_at_once_and_nothing_is_copied_for_it() {
     assert!(entries(&mixed) > 10_000);
     mixed.world.twin.now.0 += 20_000 - TICK_MS;
     mixed.tick();
-    assert_eq!(entries(&mixed), 0, "all is gone with the last deadline");
+    assert_eq!(entries(&mixed), 0, "all entries are reclaimed at the last deadline");
     assert_eq!(mixed.world.shards[0].work().items_moved, 0);
     mixed.world.end();
 }
@@ -166,14 +166,17 @@ fn deadlines_that_are_drawn_nearer_count_in_a_sealed_segment() {
         let hard = Some(UnixTime(mixed.world.twin.now.0 + 5000));
         let touch = Decision::Touch(Deadlines { hard, soft: None });
         let mut touch = Some(touch);
-        mixed.world.update(&key, Call::Update, |_| touch.take().expect("once")).expect("in place");
+        mixed
+            .world
+            .update(&key, Call::Update, |_| touch.take().expect("once"))
+            .expect("the deadline is updated in place");
     }
     for _ in 0..51 {
         mixed.tick();
     }
-    assert!(mixed.seen > 100, "there are sealed segments");
+    assert!(mixed.seen > 100, "sealed segments were observed");
     let left = mixed.world.shards[0].stats().entries;
-    assert!((150..200).contains(&left), "{left} of 300 entries are left, 150 of them alive");
+    assert!((150..200).contains(&left), "{left} of 300 entries remain, and 150 are unexpired");
     mixed.world.end();
 }
 
@@ -191,7 +194,10 @@ fn values_beside_one_another() -> Mixed {
 
 fn delete(mixed: &mut Mixed, n: u64) {
     let key = mixed.key(n);
-    mixed.world.update(&key, Call::Update, |_| Decision::Delete).expect("it needs no room");
+    mixed
+        .world
+        .update(&key, Call::Update, |_| Decision::Delete)
+        .expect("the operation allocates nothing");
 }
 
 #[test]

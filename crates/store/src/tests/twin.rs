@@ -117,8 +117,8 @@ impl Twin {
         if let Some(scan) = self.scan.as_mut().filter(|scan| (scan.ns, scan.slot) == (ns, slot)) {
             scan.owed.remove(key);
         }
-        let table = self.tables.get_mut(&(ns, slot)).expect("a removed entry was there");
-        table.remove(key).expect("a removed entry was there")
+        let table = self.tables.get_mut(&(ns, slot)).expect("a removed entry existed");
+        table.remove(key).expect("a removed entry existed")
     }
 
     fn put(&mut self, ns: NamespaceId, slot: Slot, key: &[u8], content: Content) {
@@ -151,27 +151,27 @@ impl Log for Twin {
             }
             Change::Touch { key, deadlines } => {
                 self.revive(ns, slot, key);
-                let table = self.tables.get_mut(&(ns, slot)).expect("a touched entry is there");
-                table.get_mut(key).expect("a touched entry is there").deadlines = deadlines;
+                let table = self.tables.get_mut(&(ns, slot)).expect("a touched entry exists");
+                table.get_mut(key).expect("a touched entry exists").deadlines = deadlines;
             }
             Change::Delete { key } => {
                 self.remove(ns, slot, key);
                 self.losses.deleted += 1;
             }
             Change::Expire { key } => {
-                assert!(is_allowed, "an entry that has to be kept does not expire");
+                assert!(is_allowed, "an unremovable entry is not expired");
                 let content = self.remove(ns, slot, key);
-                assert!(content.deadlines.is_expired(self.now), "its time is over");
+                assert!(content.deadlines.is_expired(self.now), "the entry is past its deadline");
                 self.losses.expired += 1;
             }
             Change::Evict { key } => {
-                assert!(is_allowed, "an entry that has to be kept is not evicted");
+                assert!(is_allowed, "an unremovable entry is not evicted");
                 self.remove(ns, slot, key);
                 self.losses.evicted += 1;
             }
             Change::Clear => {
                 let cleared = self.tables.remove(&(ns, slot)).unwrap_or_default();
-                self.losses.cleared += u64::try_from(cleared.len()).expect("a count");
+                self.losses.cleared += u64::try_from(cleared.len()).expect("count is in range");
                 if let Some(scan) = self.scan.as_mut()
                     && (scan.ns, scan.slot) == (ns, slot)
                 {
@@ -191,6 +191,6 @@ impl Log for Twin {
 fn row_of(content_type: ContentType<'_>) -> ContentTypeId {
     match content_type {
         ContentType::Row(row) => row,
-        ContentType::Text(text) => panic!("nobody wrote {text:?}"),
+        ContentType::Text(text) => panic!("unexpected inline content type {text:?}"),
     }
 }

@@ -148,7 +148,7 @@ impl World {
             self.charged += bytes;
         } else {
             let most = self.budget.limit().saturating_sub(self.budget.used());
-            assert!(bytes > most, "a charge within the limit is granted");
+            assert!(bytes > most, "a charge within the limit succeeds");
         }
     }
 
@@ -177,7 +177,11 @@ impl World {
         let (used, work) = (self.budget.used(), self.shards[idx].work());
         let done = call(&mut self.shards[idx], &mut self.twin);
         let most = self.budget.limit().max(used);
-        assert!(self.budget.used() <= most, "{what:?}: {} of {most} used", self.budget.used());
+        assert!(
+            self.budget.used() <= most,
+            "{what:?}: {} of {most} bytes are used",
+            self.budget.used()
+        );
         let work = difference(self.shards[idx].work(), work);
         let is_kept = !(self.twin.backups.is_empty() && self.twin.gates.is_empty());
         bounds::check(&self.geometry, what, is_kept, work);
@@ -197,7 +201,7 @@ impl World {
         for round in 0..100 {
             let done = self.call(idx, what, &mut attempt);
             let Err(UpdateError::NeedRoom { shard }) = done else { return done };
-            assert_ne!(shard, idx, "a shard does not send to itself");
+            assert_ne!(shard, idx, "a shard never requests eviction from itself");
             let now = self.twin.now;
             // In every fourth round, simulate contention on the other shard's lock and evict
             // locally.
@@ -232,7 +236,7 @@ impl World {
             let decide = |old: Option<EntryRef<'_>>| {
                 assert!(
                     old.as_ref().map(Content::of) == expected,
-                    "what is shown is what there is"
+                    "the closure sees the model's entry"
                 );
                 decide(expected.as_ref())
             };
@@ -244,13 +248,19 @@ impl World {
         let (shown, was_there, was_kept) = before;
         match done {
             Ok(Outcome::Put { version, created }) => {
-                assert_eq!(created, shown.is_none(), "created unless it was shown");
+                assert_eq!(
+                    created,
+                    shown.is_none(),
+                    "`created` is set only if no entry was visible"
+                );
                 assert_eq!(after.map(|content| content.version), Some(version));
             }
-            Ok(Outcome::Deleted) => assert!(was_there && after.is_none(), "it was there"),
+            Ok(Outcome::Deleted) => {
+                assert!(was_there && after.is_none(), "the deleted entry existed and is gone")
+            }
             Ok(Outcome::Touched) => {
-                let after = after.expect("a touched entry is there");
-                assert!(was_kept, "what expired is not touched");
+                let after = after.expect("a touched entry exists");
+                assert!(was_kept, "a removable expired entry is not touched");
                 let same = shown.is_none_or(|shown| shown.version == after.version);
                 assert!(same, "a touch keeps the version");
             }
@@ -269,7 +279,7 @@ impl World {
         let added = self.call(self.shard_of(slot), Call::Update, |shard, twin| {
             shard.add_copy((key.ns, &key.bytes, key.at), &put(), now, twin)
         });
-        assert!(added.is_none() || is_new_copy, "nothing else is added the short way");
+        assert!(added.is_none() || is_new_copy, "only new backup entries take the fast path");
         let done = match added {
             Some(version) => Ok(Outcome::Put { version, created: true }),
             None => self.update(key, what, |_| Decision::Put(put())),
@@ -290,9 +300,10 @@ impl World {
     }
 
     fn assert_stored(&self, key: &Key, content: &Content) {
-        let stored = self.twin.entry(key.ns, key.at.slot, &key.bytes).expect("it was stored");
+        let stored =
+            self.twin.entry(key.ns, key.at.slot, &key.bytes).expect("the entry was stored");
         let expected = Content { version: stored.version, ..content.clone() };
-        assert!(*stored == expected, "what was told is what was asked for");
+        assert!(*stored == expected, "the logged change matches the request");
     }
 
     /// Stores a value that was received through `writer`.
@@ -308,7 +319,7 @@ impl World {
             let put = Put { value: Value::Large(&mut writer), ..put_of(content, &[]) };
             shard.update(ns, &key.bytes, key.at, now, twin, |_| Decision::Put(put))
         });
-        assert_eq!(writer.is_none(), done.is_ok(), "a writer is taken by a put that succeeds");
+        assert_eq!(writer.is_none(), done.is_ok(), "only a successful put takes the writer");
         if done.is_ok() {
             self.assert_stored(key, content);
         }
@@ -352,7 +363,11 @@ impl World {
                 writer.write(part);
             }
             writer.truncate();
-            assert_eq!((writer.len(), writer.remaining()), (value.len(), 0), "it ends there");
+            assert_eq!(
+                (writer.len(), writer.remaining()),
+                (value.len(), 0),
+                "the writer is truncated to the value"
+            );
             Ok(writer)
         });
         match received {
@@ -414,17 +429,20 @@ impl World {
         };
         match found {
             Lookup::Hit(entry) => {
-                let expected = expected.expect("a hit was written");
-                assert!(Content::of(&entry) == *expected, "a hit is what was written");
+                let expected = expected.expect("a hit exists in the model");
+                assert!(Content::of(&entry) == *expected, "a hit matches the model");
                 assert_eq!(entry.key(), key.bytes);
                 assert_eq!(entry.fragment(), key.at.fragment());
-                assert!(!expected.deadlines.is_expired(self.twin.now), "a hit is alive");
+                assert!(!expected.deadlines.is_expired(self.twin.now), "a hit has not expired");
             }
             Lookup::Expired => {
-                let expected = expected.expect("an expired entry was written");
-                assert!(expected.deadlines.is_expired(self.twin.now), "it is past its deadline");
+                let expected = expected.expect("an expired entry exists in the model");
+                assert!(
+                    expected.deadlines.is_expired(self.twin.now),
+                    "the entry is past its deadline"
+                );
             }
-            Lookup::Miss => assert!(expected.is_none(), "a miss is explained by the log"),
+            Lookup::Miss => assert!(expected.is_none(), "a missing entry is absent from the model"),
         }
     }
 
@@ -440,23 +458,35 @@ impl World {
         let (mut bytes, mut last) = (0, None);
         let next = shard.scan(scan.ns, scan.slot, scan.from, max_bytes, now, |entry| {
             let is_group = last.is_none_or(|last| last == entry.fragment());
-            assert!(bytes < max_bytes || is_group, "whole groups, at least one, and no more");
-            assert!(last.is_none_or(|last| last <= entry.fragment()), "in the order of the hash");
+            assert!(
+                bytes < max_bytes || is_group,
+                "a batch exceeds its bound only to finish a fragment"
+            );
+            assert!(
+                last.is_none_or(|last| last <= entry.fragment()),
+                "entries are in fragment order"
+            );
             (bytes, last) =
                 (bytes + entry.key().len() + entry.value().len(), Some(entry.fragment()));
             let expected = twin.visible(scan.ns, scan.slot, entry.key());
-            assert!(expected == Some(&Content::of(&entry)), "what is visited is there");
-            assert!(scan.seen.insert(entry.key().to_vec()), "nothing is visited twice");
+            assert!(expected == Some(&Content::of(&entry)), "a visited entry matches the model");
+            assert!(scan.seen.insert(entry.key().to_vec()), "no entry is visited twice");
             scan.owed.remove(entry.key());
         });
         if let Some(from) = next {
-            assert!(last.is_none_or(|last| last < from), "the next batch is another group");
+            assert!(
+                last.is_none_or(|last| last < from),
+                "the next batch starts at a later fragment"
+            );
             scan.from = from;
             self.twin.scan = Some(scan);
             return;
         }
         let is_alive = |key: &Vec<u8>| self.twin.visible(scan.ns, scan.slot, key).is_some();
-        assert!(!scan.owed.iter().any(is_alive), "what was there all the time is visited");
+        assert!(
+            !scan.owed.iter().any(is_alive),
+            "every entry that existed throughout the scan is visited"
+        );
     }
 
     /// Asserts that total usage equals the sum of shard usage, incoming values, pinned values and
@@ -472,8 +502,12 @@ impl World {
         }
         let orphans = orphans.values().filter(|(count, large)| Arc::strong_count(large) == *count);
         let pinned: u64 = orphans.map(|(_, large)| large.charge()).sum();
-        assert_eq!(self.budget.used(), held + written + pinned + self.charged, "all is accounted");
-        assert_eq!(self.budget.in_flight(), written + pinned, "what is in flight is known");
+        assert_eq!(
+            self.budget.used(),
+            held + written + pinned + self.charged,
+            "all usage is accounted for"
+        );
+        assert_eq!(self.budget.in_flight(), written + pinned, "the in-flight bytes are correct");
     }
 
     /// Asserts that the engine and the model hold the same entries and that all invariants hold.
@@ -488,8 +522,8 @@ impl World {
         let entries: u64 = self.shards.iter().map(|shard| shard.stats().entries).sum();
         assert_eq!(
             entries,
-            u64::try_from(self.twin.entries()).expect("a count"),
-            "no other entries"
+            u64::try_from(self.twin.entries()).expect("count is in range"),
+            "the engine has no extra entries"
         );
     }
 
@@ -502,9 +536,9 @@ impl World {
         readers.truncate(readers.len() / 2);
         drop(shards);
         let kept = budget.used();
-        assert_eq!(kept, budget.in_flight(), "only readers keep memory");
+        assert_eq!(kept, budget.in_flight(), "only readers still hold memory");
         drop(readers);
-        assert_eq!((budget.used(), budget.in_flight()), (0, 0), "everything is given back");
+        assert_eq!((budget.used(), budget.in_flight()), (0, 0), "all memory is released");
     }
 }
 

@@ -13,7 +13,10 @@ const VERSION: Version = Version(0x0012_3456_789A_BCDE);
 fn check(draft: &Draft<'_>) {
     let mut bytes = vec![0xA5; draft.len() + 64];
     draft.encode(VERSION, &mut bytes);
-    assert!(bytes[draft.len()..].iter().all(|&byte| byte == 0xA5), "nothing behind it is written");
+    assert!(
+        bytes[draft.len()..].iter().all(|&byte| byte == 0xA5),
+        "nothing is written past the item"
+    );
     let item = Item::new(&bytes);
     assert_eq!(item.len(), draft.len());
     assert_eq!(item.len() % ALIGN, 0);
@@ -27,7 +30,7 @@ fn check(draft: &Draft<'_>) {
             assert_eq!((item.value_len(), item.key_len()), (value_len, 0));
         }
     }
-    assert!(draft.fits_over(item) != item.is_large(), "it fits over itself, if it is in the log");
+    assert!(draft.fits_over(item) != item.is_large(), "an inline item can overwrite itself");
     // Updating the deadlines must not change any other field.
     let later = Deadlines {
         hard: draft.deadlines.hard.map(|_| UnixTime(1_900_000_000_000)),
