@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use ringhold_store::entry::UpdateError;
 use ringhold_store::large::LargeWriter;
+use ringhold_wire::resp::table::Command;
 
 /// The arguments of one command, the command's name first.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +45,19 @@ impl<'a> Args<'a> {
     #[must_use]
     pub fn get(&self, idx: usize) -> &'a [u8] {
         self.ranges.get(idx).and_then(|range| self.input.get(range.clone())).unwrap_or_default()
+    }
+
+    /// Returns the indices of the arguments that are keys of `command`, in order.
+    ///
+    /// All key extraction goes through this method, which sees the arguments and not only their
+    /// number.
+    pub(crate) fn key_idxs(self, command: &Command) -> impl Iterator<Item = usize> {
+        command.key_words(self.len())
+    }
+
+    /// Returns the arguments that are keys of `command`, in order.
+    pub(crate) fn keys(self, command: &Command) -> impl Iterator<Item = &'a [u8]> {
+        self.key_idxs(command).map(move |idx| self.get(idx))
     }
 
     /// The arguments from `idx` on.

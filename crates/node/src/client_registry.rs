@@ -31,7 +31,7 @@ pub struct ClientRecord {
     /// When it last sent something, in milliseconds since 1970.
     active: AtomicU64,
     /// Its last command, as an index of [`COMMANDS`].
-    command: AtomicU8,
+    command: AtomicU16,
     /// Which of the subcommands of that; `u8::MAX`: none.
     subcommand: AtomicU8,
     namespace: AtomicU16,
@@ -128,7 +128,7 @@ pub struct ClientState {
     /// The time.
     pub now: Now,
     /// The last command, as an index of [`COMMANDS`].
-    pub command: u8,
+    pub command: u16,
     /// Which of the subcommands of that; `u8::MAX`: none.
     pub subcommand: u8,
     /// The database.
@@ -176,7 +176,7 @@ impl ClientRecord {
             names: Mutex::default(),
             is_killed: AtomicBool::new(false),
             active: AtomicU64::new(since.as_millis()),
-            command: AtomicU8::new(u8::MAX),
+            command: AtomicU16::new(u16::MAX),
             subcommand: AtomicU8::new(u8::MAX),
             namespace: AtomicU16::new(0),
             protocol: AtomicU8::new(2),

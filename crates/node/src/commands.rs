@@ -2,8 +2,7 @@
 //!
 //! Each RESP command is a function over a [`Call`]: it reads its arguments, works on the shards that the call gives
 //! access to, and appends its reply. A function that fails returns a [`Failure`]; what it appended until then is taken
-//! back. The names, their properties and the places of keys are data in [`ringhold_wire::resp::table`]; a new family is
-//! rows there and a file here.
+//! back. The table in [`ringhold_wire::resp::table`] has one row per command, which names the handler.
 
 mod client;
 pub(crate) mod cluster;
@@ -37,7 +36,7 @@ use ringhold_types::time::Now;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::decode::DecodeError;
 use ringhold_wire::resp::encode::Encoder;
-use ringhold_wire::resp::table::{Command, CommandId, Flags};
+use ringhold_wire::resp::table::{Command, CommandId, Flags, Traits};
 
 use crate::args::{Args, LargeArg};
 use crate::client_registry::Unblocked;
@@ -51,7 +50,6 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
-pub(crate) use cluster::is_internal;
 pub use deferral::Deferred;
 pub(crate) use keys::copy_options;
 pub use load::{load_report, load_text};
@@ -164,20 +162,12 @@ fn checked<C: ShardLocks>(
             return Err(failure);
         }
     };
-    call.session.command = id as u8;
+    call.session.command = id as u16;
     call.session.subcommand = id.command().subcommand_idx(call.args.get(1));
     let counted = CallId::of(id, call.args.get(1));
     call.counts.call(counted, 1);
-    let is_immediate = matches!(
-        id,
-        CommandId::Multi
-            | CommandId::Exec
-            | CommandId::Discard
-            | CommandId::Watch
-            | CommandId::Quit
-            | CommandId::Reset
-    );
-    if call.session.queue.is_some() && !is_immediate {
+    let traits = id.command().traits;
+    if call.session.queue.is_some() && !traits.has(Traits::NOT_QUEUED) {
         transactions::queue(id, call)?;
         return Ok(Disposition::Open);
     }
@@ -187,9 +177,7 @@ fn checked<C: ShardLocks>(
             call.counts.failed(counted);
         }
     })?;
-    // These have asked for room before.
-    let has_room = matches!(id, CommandId::Exec | CommandId::Keys);
-    if !id.command().is_write() && !has_room {
+    if !id.command().is_write() && !traits.has(Traits::BUDGETS_REPLY) {
         call.check_room(start)?;
     }
     Ok(if id == CommandId::Quit { Disposition::Close } else { Disposition::Open })
@@ -214,7 +202,7 @@ fn admit<C: ShardLocks>(
         if !sub.takes(call.args.len()) {
             return Err(Failure::arity(sub));
         }
-        if is_internal(id, call.args) && !call.session.record.is_of_node() {
+        if sub.traits.has(Traits::INTERNAL) && !call.session.record.is_of_node() {
             return Err(Failure::INTERNAL);
         }
         check_keys(sub, call.args)?;
@@ -233,7 +221,7 @@ fn check_keys(command: &Command, args: Args<'_>) -> Done {
     if args.ranges.first().is_none_or(|range| end - range.start <= KEY_LEN_MAX) {
         return Ok(());
     }
-    let mut lens = command.key_words(args.len()).map(|idx| args.get(idx).len());
+    let mut lens = args.keys(command).map(<[u8]>::len);
     match lens.find(|len| *len > KEY_LEN_MAX) {
         Some(len) => Err(UpdateError::KeyTooLong { len, max: KEY_LEN_MAX }.into()),
         None => Ok(()),
@@ -243,7 +231,7 @@ fn check_keys(command: &Command, args: Args<'_>) -> Done {
 /// Fails when keys are of several slots, which the cluster view never allows, and when a command is to be queued whose key
 /// another node has: clients go there with the whole transaction.
 fn check_slots<C: ShardLocks>(command: &Command, call: &Call<'_, '_, C>) -> Done {
-    let mut slots = command.key_words(call.args.len()).map(|idx| Slot::of_key(call.args.get(idx)));
+    let mut slots = call.args.keys(command).map(Slot::of_key);
     let Some(first) = slots.next() else { return Ok(()) };
     if slots.any(|slot| slot != first) {
         return Err(cluster::CROSS_SLOT);
@@ -255,79 +243,18 @@ fn check_slots<C: ShardLocks>(command: &Command, call: &Call<'_, '_, C>) -> Done
     }
 }
 
-/// Executes a command that was admitted.
-fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done {
-    match id {
-        CommandId::Get => strings::get(call),
-        CommandId::Set => strings::set(call),
-        CommandId::MGet => strings::mget(call),
-        CommandId::MSet => strings::mset(call),
-        CommandId::MSetNx => strings::msetnx(call),
-        CommandId::SetEx | CommandId::PSetEx => strings::setex(id.command().name, call),
-        CommandId::SetNx => strings::setnx(call),
-        CommandId::GetEx => strings::getex(call),
-        CommandId::GetDel => strings::getdel(call),
-        CommandId::GetSet => strings::getset(call),
-        CommandId::DelIfEq => strings::delifeq(call),
-        CommandId::ExGet => versions::exget(call),
-        CommandId::ExSet => versions::exset(call),
-        CommandId::ExCad => versions::excad(call),
-        CommandId::ExIncrBy => versions::exincrby(call),
-        CommandId::Incr | CommandId::Decr => counters::step(call),
-        CommandId::IncrBy => counters::incrby(call),
-        CommandId::DecrBy => counters::decrby(call),
-        CommandId::IncrByFloat => counters::incrbyfloat(call),
-        CommandId::Append => ranges::append(call),
-        CommandId::StrLen => ranges::strlen(call),
-        CommandId::GetRange | CommandId::SubStr => ranges::getrange(call),
-        CommandId::SetRange => ranges::setrange(call),
-        CommandId::Del | CommandId::Unlink => keys::del(call),
-        CommandId::Exists => keys::exists(call),
-        CommandId::Touch => keys::touch(call),
-        CommandId::Type => keys::kind(call),
-        CommandId::Rename => keys::rename(call),
-        CommandId::RenameNx => keys::renamenx(call),
-        CommandId::Copy => keys::copy(call),
-        CommandId::Object => object::object(call),
-        CommandId::Expire | CommandId::PExpire | CommandId::ExpireAt | CommandId::PExpireAt => {
-            expire::expire(id.command().name, call)
+macro_rules! define_run {
+    ($($id:ident => $module:ident::$handler:ident $fields:tt)*) => {
+        /// Calls the handler of a command that passed [`admit`].
+        fn run<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done {
+            match id {
+                $(CommandId::$id => $module::$handler(call),)*
+            }
         }
-        CommandId::Ttl => expire::ttl(call),
-        CommandId::PTtl => expire::pttl(call),
-        CommandId::ExpireTime => expire::expiretime(call),
-        CommandId::PExpireTime => expire::pexpiretime(call),
-        CommandId::Persist => expire::persist(call),
-        CommandId::RandomKey => keyspace::randomkey(call),
-        CommandId::Scan => keyspace::scan(call),
-        CommandId::Keys => keyspace::keys(call),
-        CommandId::DbSize => keyspace::dbsize(call),
-        CommandId::FlushDb | CommandId::FlushAll => keyspace::flush(call),
-        CommandId::Multi => transactions::multi(call),
-        CommandId::Exec => transactions::exec(call),
-        CommandId::Discard => transactions::discard(call),
-        CommandId::Watch => transactions::watch(call),
-        CommandId::Unwatch => transactions::unwatch(call),
-        CommandId::Ping => connection::ping(call),
-        CommandId::Echo => connection::echo(call),
-        CommandId::Select => connection::select(call),
-        CommandId::Auth => connection::auth(call),
-        CommandId::Hello => connection::hello(call),
-        CommandId::Reset => connection::reset(call),
-        CommandId::Quit => connection::quit(call),
-        CommandId::Client => client::client(call),
-        CommandId::Info => info::info(call),
-        CommandId::Time => server::time(call),
-        CommandId::Role => server::role(call),
-        CommandId::Wait => server::wait(call),
-        CommandId::Command => command::command(call),
-        CommandId::Config => config::config(call),
-        CommandId::Memory => object::memory(call),
-        CommandId::HotKeys => hotkeys::hotkeys(call),
-        CommandId::Cluster => cluster::cluster(call),
-        CommandId::Asking => cluster::accept(call),
-        CommandId::ReadOnly | CommandId::ReadWrite => cluster::set_read_only(call),
-    }
+    };
 }
+
+ringhold_wire::command_rows!(define_run);
 
 /// Redis's answer to a command that it does not know.
 fn unknown(args: Args<'_>) -> Failure {

@@ -7,7 +7,7 @@ use ringhold_cluster::map::view::View;
 use ringhold_store::budget::{Budget, Geometry};
 use ringhold_store::hash::HashSeed;
 use ringhold_types::time::{Duration, Now};
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
 use crate::auth::Passwords;
 use crate::buffer_budget::BufferBudget;
@@ -180,7 +180,7 @@ pub struct Process {
 
 /// A set of commands.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Disabled(u128);
+pub struct Disabled([u64; COMMANDS.len().div_ceil(64)]);
 
 impl Disabled {
     /// The commands of these names, in any case.
@@ -190,16 +190,19 @@ impl Disabled {
     /// The first name of no command. Those of subcommands are none.
     pub fn of(names: &[String]) -> Result<Self, &str> {
         let id_of = |name: &str| ringhold_wire::resp::table::find(name.as_bytes());
-        names.iter().map(|name| name.trim()).try_fold(Self::default(), |Self(set), name| {
-            Ok(Self(set | 1 << id_of(name).ok_or(name)? as u32))
+        names.iter().map(|name| name.trim()).try_fold(Self::default(), |Self(mut set), name| {
+            let idx = id_of(name).ok_or(name)? as usize;
+            set[idx / 64] |= 1 << (idx % 64);
+            Ok(Self(set))
         })
     }
 
     /// Whether the command is among them.
     #[inline]
     #[must_use]
-    pub fn has(self, id: CommandId) -> bool {
-        self.0 >> (id as u32) & 1 == 1
+    pub fn has(&self, id: CommandId) -> bool {
+        let idx = id as usize;
+        self.0[idx / 64] >> (idx % 64) & 1 == 1
     }
 }
 

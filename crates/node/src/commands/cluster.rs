@@ -19,18 +19,11 @@ use ringhold_wire::resp::table::CommandId;
 use sha2::{Digest, Sha256};
 
 use super::{Call, Done, command, internal, load};
-use crate::args::Args;
 use crate::error::Failure;
-use crate::routing::split::is_told_by_all;
 use crate::shard::access::ShardLocks;
 
 const NOT_HERE: Failure = Failure::text("ERR This instance has cluster support disabled");
 const UNKNOWN_NODE: &str = "ERR Unknown node ";
-
-/// Whether a command is one that only nodes send.
-pub(crate) fn is_internal(id: CommandId, args: Args<'_>) -> bool {
-    internal::is_of_round(id, args) || is_told_by_all(id, args)
-}
 
 /// `CLUSTER subcommand`
 pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {

@@ -41,7 +41,7 @@ pub(super) fn help<C: ShardLocks>(call: &mut Call<'_, '_, C>, id: CommandId) {
         command.name.to_uppercase()
     ));
     for sub in command.subcommands {
-        let syntax = syntax::of(sub.name).map_or("", |syntax| syntax.arguments);
+        let syntax = sub.syntax;
         reply.simple(format!("{} {syntax}", sub.last_name().to_uppercase()).trim_end());
         reply.simple(&format!("    {}", sub.summary));
     }
@@ -175,8 +175,7 @@ fn docs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 fn document(command: &Command, reply: &mut Encoder<'_>) {
-    let syntax = syntax::of(command.name);
-    let arguments = syntax.map_or_else(Vec::new, |syntax| syntax::parse(syntax.arguments));
+    let arguments = syntax::parse(command.syntax);
     reply.bulk(command.name.as_bytes());
     let lists = [!arguments.is_empty(), !command.subcommands.is_empty()];
     reply.map(4 + lists.iter().filter(|is_there| **is_there).count());
@@ -184,7 +183,7 @@ fn document(command: &Command, reply: &mut Encoder<'_>) {
         ("summary", command.summary),
         ("since", command.since),
         ("group", command.group.name()),
-        ("complexity", syntax.map_or("", |syntax| syntax.complexity)),
+        ("complexity", command.complexity),
     ] {
         reply.bulk(field.as_bytes());
         reply.bulk(text.as_bytes());
@@ -284,7 +283,7 @@ fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>, are_flags_wanted: bool) -> Do
     if !command.takes(asked.len()) {
         return Err(Failure::text("ERR Invalid number of arguments specified for command"));
     }
-    let words: Vec<usize> = command.key_words(asked.len()).collect();
+    let words: Vec<usize> = asked.key_idxs(command).collect();
     let access = |word: usize| {
         // As Redis, which looks at the words of SET: without GET it does not read.
         let is_get = |idx: usize| asked.is(idx, "get");

@@ -13,10 +13,14 @@ use crate::shard::content_types::OwnContentType;
 const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
 const NOT_FINITE: Failure = Failure::text("ERR increment would produce NaN or Infinity");
 
-/// `INCR key`, `DECR key`
-pub(super) fn step<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let by = if call.args.is(0, "decr") { -1 } else { 1 };
-    add(call, by)
+/// `INCR key`
+pub(super) fn incr<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+    add(call, 1)
+}
+
+/// `DECR key`
+pub(super) fn decr<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+    add(call, -1)
 }
 
 /// `INCRBY key increment`

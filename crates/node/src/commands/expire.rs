@@ -102,10 +102,32 @@ impl Condition {
     }
 }
 
-/// `[P]EXPIRE[AT] key time [NX | XX | GT | LT]`: with `P` the time is in milliseconds, with `AT` it counts from 1970.
-pub(super) fn expire<C: ShardLocks>(command: &str, call: &mut Call<'_, '_, C>) -> Done {
-    let unit = if command.starts_with('p') { Unit::Millis } else { Unit::Seconds };
-    let base = if command.ends_with("at") { Base::Epoch } else { Base::Now };
+/// `EXPIRE key seconds [NX | XX | GT | LT]`
+pub(super) fn expire<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+    set_deadline(call, "expire", Unit::Seconds, Base::Now)
+}
+
+/// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
+pub(super) fn pexpire<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+    set_deadline(call, "pexpire", Unit::Millis, Base::Now)
+}
+
+/// `EXPIREAT key unix-time-seconds [NX | XX | GT | LT]`
+pub(super) fn expireat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+    set_deadline(call, "expireat", Unit::Seconds, Base::Epoch)
+}
+
+/// `PEXPIREAT key unix-time-milliseconds [NX | XX | GT | LT]`
+pub(super) fn pexpireat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+    set_deadline(call, "pexpireat", Unit::Millis, Base::Epoch)
+}
+
+fn set_deadline<C: ShardLocks>(
+    call: &mut Call<'_, '_, C>,
+    command: &str,
+    unit: Unit,
+    base: Base,
+) -> Done {
     let invalid = || Failure::invalid_expire(command);
     let condition = Condition::parse(call)?;
     let number = call.integer(2)?;

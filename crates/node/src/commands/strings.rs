@@ -203,9 +203,17 @@ fn set_options<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<SetOptions, Fail
     Ok(options)
 }
 
-/// `SETEX key seconds value`, `PSETEX key milliseconds value`
-pub(super) fn setex<C: ShardLocks>(command: &str, call: &mut Call<'_, '_, C>) -> Done {
-    let unit = if command.starts_with('p') { Unit::Millis } else { Unit::Seconds };
+/// `SETEX key seconds value`
+pub(super) fn setex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+    set_with_ttl(call, "setex", Unit::Seconds)
+}
+
+/// `PSETEX key milliseconds value`
+pub(super) fn psetex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
+    set_with_ttl(call, "psetex", Unit::Millis)
+}
+
+fn set_with_ttl<C: ShardLocks>(call: &mut Call<'_, '_, C>, command: &str, unit: Unit) -> Done {
     let lifetime = call.lifetime(ExpiryOption { idx: 2, unit, base: Base::Now }, command)?;
     store(call, 3, SetOptions { lifetime, ..SetOptions::PLAIN })?;
     call.reply().ok();

@@ -3,7 +3,7 @@
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
 use ringhold_types::time::Now;
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::{Call, Done, internal, run};
 use crate::error::Failure;
@@ -143,38 +143,17 @@ fn shards_of<C: ShardLocks>(queue: &Queue, call: &Call<'_, '_, C>) -> Vec<usize>
     let mut shards: Vec<usize> =
         call.session.watched.values().map(|watched| cells.shard_of(watched.at.slot)).collect();
     for (id, args) in queue.iter() {
-        if walks_over_all(id) {
+        if id.command().traits.has(Traits::LOCKS_ALL_SHARDS) {
             return (0..cells.count()).collect();
         }
-        let sub = id.command().subcommand(args.get(1));
-        shards.extend(
-            sub.unwrap_or_else(|| id.command())
-                .key_words(args.len())
-                .map(|idx| cells.shard_of(call.node.hash_seed.key(args.get(idx)).slot)),
-        );
+        let keys = args.keys(id.resolve(args.get(1)));
+        shards.extend(keys.map(|key| cells.shard_of(call.node.hash_seed.key(key).slot)));
     }
     if shards.is_empty() {
         // Something is held in any case, so that all of it is one step.
         shards.push(0);
     }
     shards
-}
-
-/// Whether a command touches shards beyond those of the keys that follow its name.
-const fn walks_over_all(id: CommandId) -> bool {
-    matches!(
-        id,
-        CommandId::Scan
-            | CommandId::Keys
-            | CommandId::RandomKey
-            | CommandId::DbSize
-            | CommandId::FlushDb
-            | CommandId::FlushAll
-            | CommandId::Info
-            | CommandId::Config
-            | CommandId::Object
-            | CommandId::Memory
-    )
 }
 
 /// Executes the queue while its shards are held; false, and nothing done, when a watched key was changed.

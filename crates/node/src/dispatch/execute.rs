@@ -7,7 +7,7 @@ use ringhold_types::limits::VALUE_LEN_CEILING;
 use ringhold_types::time::Now;
 use ringhold_wire::http::decode::{Decoder as HttpDecoder, Method};
 use ringhold_wire::resp::encode::Encoder;
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::backpressure::charge;
 use super::route::{RouteContext, Step, is_admitted};
@@ -275,7 +275,8 @@ impl RequestBatch {
         let input = if *is_inline { &self.inline } else { &self.input };
         let args = Args { input, ranges: &self.ranges[args.clone()] };
         match (pause, id) {
-            (_, CommandId::Client | CommandId::Quit | CommandId::Reset) | (Pause::Off, _) => false,
+            (Pause::Off, _) => false,
+            _ if id.command().traits.has(Traits::IGNORES_PAUSE) => false,
             (Pause::All, _) => true,
             (Pause::Writes, CommandId::Exec) => resp
                 .queue
@@ -355,7 +356,7 @@ impl RequestBatch {
             done += 1;
         }
         if done > 0 {
-            (resp.command, resp.subcommand) = (CommandId::Get as u8, u8::MAX);
+            (resp.command, resp.subcommand) = (CommandId::Get as u16, u8::MAX);
             self.counts.add(Counter::Hits, hits as u64);
             self.counts.add(Counter::Misses, (done - hits) as u64);
             self.counts.add(Counter::Commands, done as u64);
@@ -442,7 +443,7 @@ impl RequestBatch {
         if !is_alone && !is_admitted(&cell, at.slot, now, session.backlog.as_deref()) {
             return false;
         }
-        (resp.command, resp.subcommand) = (CommandId::Set as u8, u8::MAX);
+        (resp.command, resp.subcommand) = (CommandId::Set as u16, u8::MAX);
         let (counts, out) = (&mut self.counts, &mut self.output);
         let from = (out.bytes.len(), out.inserts.len());
         commands::set_plain(key, value, probe, (&mut cell, cells, node, now), counts, out);

@@ -115,7 +115,7 @@ impl RequestBatch {
             ) => {
                 let input = if *is_inline { &self.inline } else { &self.input };
                 let args = Args { input, ranges: &self.ranges[args.clone()] };
-                let words = || id.command().key_words(args.len());
+                let words = || args.key_idxs(id.command());
                 words().take(KEYS_MAX).for_each(|word| add(resp.namespace, args.get(word)));
                 words().count()
             }

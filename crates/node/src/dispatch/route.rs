@@ -15,13 +15,13 @@ use ringhold_types::id::{MapIdx, NamespaceId, Seq};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant, Now};
 use ringhold_wire::http::decode::{Decoder, Method};
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Traits};
 
 use super::forward::Spoken;
 use super::hot_key_cache::ANSWER_LEN_MAX;
 use super::{ConnectionInput, RequestBatch, RequestKind};
 use crate::args::Args;
-use crate::commands::{forget_watched, http, is_internal};
+use crate::commands::{forget_watched, http};
 use crate::error::Fault;
 use crate::forward_frame::ticket;
 use crate::routing::split::{self, Scope};
@@ -221,7 +221,10 @@ impl RequestBatch {
                     }
                     (Some(_), _) => (Scope::Session, false),
                     // It is refused here: another member would take it for this member's.
-                    (None, id) if is_internal(*id, args) && !resp.record.is_of_node() => {
+                    (None, id)
+                        if id.resolve(args.get(1)).traits.has(Traits::INTERNAL)
+                            && !resp.record.is_of_node() =>
+                    {
                         (Scope::Session, false)
                     }
                     (None, id) => {
@@ -354,7 +357,11 @@ impl RequestBatch {
         }
         match (&self.requests[idx].what, &session.speaks) {
             // These may touch several databases.
-            (RequestKind::Resp { command: Some(CommandId::Exec | CommandId::Copy), .. }, _) => None,
+            (RequestKind::Resp { command: Some(id), .. }, _)
+                if id.command().traits.has(Traits::CROSS_DATABASE) =>
+            {
+                None
+            }
             // The next round relies on this one, which must be committed in a relaxed namespace too.
             (RequestKind::Resp { command: Some(CommandId::Cluster), .. }, _) if is_write => None,
             (RequestKind::Resp { .. }, ProtocolState::Resp(resp)) => Some(resp.namespace),
@@ -373,7 +380,10 @@ impl RequestBatch {
             (
                 RequestKind::Resp { args, command: Some(id), is_inline: false, .. },
                 ProtocolState::Resp(resp),
-            ) if id.command().key_words(args.len()).eq([1]) => {
+            ) if Args { input: &self.input, ranges: &self.ranges[args.clone()] }
+                .key_idxs(id.command())
+                .eq([1]) =>
+            {
                 let bytes = self.input.get(self.ranges.get(args.start + 1)?.clone())?;
                 Some(Key { namespace: resp.namespace, bytes, at: node.hash_seed.key(bytes) })
             }

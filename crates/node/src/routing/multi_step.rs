@@ -17,7 +17,7 @@ use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{CommandId, Routing, Steps};
 
 use crate::args::Args;
 use crate::error::{Failure, Fault};
@@ -93,10 +93,15 @@ pub(crate) enum MultiStepCommand {
 impl MultiStepCommand {
     /// Whether a command on `slots`, which this member cannot execute, is a procedure.
     pub(crate) fn is_needed(id: CommandId, slots: &[Slot], session: &RespSession) -> bool {
-        use CommandId::{Copy, Exec, MSetNx, Rename, RenameNx, Watch};
-        id == Watch
-            || id == Exec && !session.watched.is_empty()
-            || matches!(id, Copy | Rename | RenameNx | MSetNx) && slots.len() > 1
+        match id.command().routing {
+            Routing::MultiStep(Steps::Watch) => true,
+            Routing::MultiStep(Steps::Transfer | Steps::ConditionalSet) => slots.len() > 1,
+            Routing::Single
+            | Routing::AnyNode
+            | Routing::PerSlot(_)
+            | Routing::AllSlots { .. }
+            | Routing::AllNodes => id == CommandId::Exec && !session.watched.is_empty(),
+        }
     }
 
     /// Begins a command for which one [is needed](Self::is_needed).
@@ -113,14 +118,15 @@ impl MultiStepCommand {
         if let Some(queue) = &session.queue {
             return exec::begin(queue, session, placement);
         }
-        if id == CommandId::Watch {
+        let routing = id.command().routing;
+        if routing == Routing::MultiStep(Steps::Watch) {
             return watch::begin(args, session, seed);
         }
         if let Some(slot) = placement.together(split::scope(id, args, seed).slots()) {
             let request = Request { slot, namespace, bytes: split::whole(args), is_write: true };
             return Ok((Self::Whole, Next::Round(vec![request])));
         }
-        if id == CommandId::MSetNx {
+        if routing == Routing::MultiStep(Steps::ConditionalSet) {
             return conditional::begin_msetnx(args, session, seed);
         }
         copy::begin((id, args), namespace, seed)

@@ -9,7 +9,7 @@ use ringhold_store::hash::HashSeed;
 use ringhold_types::id::Member;
 use ringhold_types::slot::Slot;
 use ringhold_wire::resp::command::command;
-use ringhold_wire::resp::table::CommandId;
+use ringhold_wire::resp::table::{Combine, Command, CommandId, KeySpec, ReturnsValue, Routing};
 
 use crate::args::Args;
 use crate::error::Failure;
@@ -51,32 +51,13 @@ impl Scope {
     }
 }
 
-/// Subcommands of `CLUSTER` that every node answers for itself.
-const TOLD_BY_ALL: [&str; 4] = ["slot-load", "load-report", "hot-keys", "operations"];
-
-/// Whether a command is one of [`TOLD_BY_ALL`].
-pub(crate) fn is_told_by_all(id: CommandId, args: Args<'_>) -> bool {
-    id == CommandId::Cluster && TOLD_BY_ALL.iter().any(|word| args.is(1, word))
-}
-
 /// What a command touches, given its words.
 pub(crate) fn scope(id: CommandId, args: Args<'_>, seed: HashSeed) -> Scope {
-    let is_everywhere = matches!(
-        id,
-        CommandId::Scan
-            | CommandId::Keys
-            | CommandId::DbSize
-            | CommandId::RandomKey
-            | CommandId::FlushDb
-            | CommandId::FlushAll
-            | CommandId::HotKeys
-    );
-    if is_everywhere || is_told_by_all(id, args) {
+    let command = id.resolve(args.get(1));
+    if matches!(command.routing, Routing::AllSlots { .. } | Routing::AllNodes) {
         return Scope::Everywhere;
     }
-    let command = id.command();
-    let command = command.subcommand(args.get(1)).unwrap_or(command);
-    let mut slots = command.key_words(args.len()).map(|idx| seed.key(args.get(idx)).slot);
+    let mut slots = args.keys(command).map(|key| seed.key(key).slot);
     match (slots.next(), slots.next()) {
         (None, _) => Scope::Session,
         (Some(slot), None) => Scope::Slot(slot),
@@ -88,8 +69,7 @@ pub(crate) fn scope(id: CommandId, args: Args<'_>, seed: HashSeed) -> Scope {
 
 /// Whether a command may change what is stored, given its words.
 pub(crate) fn is_write(id: CommandId, args: Args<'_>) -> bool {
-    let command = id.command();
-    command.subcommand(args.get(1)).unwrap_or(command).is_write()
+    id.resolve(args.get(1)).is_write()
 }
 
 /// What a command does, as far as the length of its answer goes.
@@ -105,11 +85,15 @@ pub(crate) enum Kind {
 
 /// The kind of a command, given its words.
 pub(crate) fn kind(id: CommandId, args: Args<'_>) -> Kind {
-    let tells_value = matches!(id, CommandId::GetDel | CommandId::GetEx | CommandId::GetSet)
-        || id == CommandId::Set && (3..args.len()).any(|idx| args.is(idx, "get"));
-    match is_write(id, args) {
+    let command = id.resolve(args.get(1));
+    let returns_value = match command.returns_value {
+        ReturnsValue::Never => false,
+        ReturnsValue::Always => true,
+        ReturnsValue::WithOption { name, from } => (from..args.len()).any(|idx| args.is(idx, name)),
+    };
+    match command.is_write() {
         false => Kind::Read,
-        true if tells_value => Kind::Exchange,
+        true if returns_value => Kind::Exchange,
         true => Kind::Write,
     }
 }
@@ -146,33 +130,38 @@ pub(crate) type Among<'a> = (HashSeed, &'a [Member]);
 /// # Errors
 ///
 /// [`Failure`]: its parts would depend on one another ([`crate::routing::multi_step`]), or a key lacks its value.
-#[expect(clippy::wildcard_enum_match_arm, reason = "all others are on keys")]
 pub(crate) fn split(
     id: CommandId,
     args: Args<'_>,
     (seed, members): Among<'_>,
 ) -> Result<(Vec<PartOf>, Merge), Failure> {
-    let (how, about) = match id {
-        CommandId::DbSize => (Merge::Sum, About::Slots(b":0\r\n")),
-        CommandId::Scan => (Merge::Pages(seed), About::Slots(b"*2\r\n$1\r\n0\r\n*0\r\n")),
-        CommandId::Keys => (Merge::Concatenate, About::Slots(b"*0\r\n")),
-        CommandId::Cluster => (Merge::Concatenate, About::Itself),
-        CommandId::RandomKey => (Merge::Any, About::Slots(b"$-1\r\n")),
-        CommandId::FlushDb | CommandId::FlushAll => {
-            (Merge::Written(Merge::AllOk.into()), About::Slots(b"+OK\r\n"))
+    let command = id.resolve(args.get(1));
+    let (how, about) = match command.routing {
+        Routing::AllSlots { combine, empty } => {
+            (merge_of(command, combine, Vec::new(), seed), About::Slots(empty))
         }
-        CommandId::HotKeys if args.is(1, "get") => (Merge::Concatenate, About::Slots(b"$-1\r\n")),
-        CommandId::HotKeys if args.is(1, "stop") || args.is(1, "help") => {
-            (Merge::Any, About::Slots(b"$-1\r\n"))
+        Routing::AllNodes => (Merge::Concatenate, About::Itself),
+        Routing::Single | Routing::AnyNode | Routing::PerSlot(_) | Routing::MultiStep(_) => {
+            return split_by_keys(id, args, seed);
         }
-        CommandId::HotKeys => (Merge::AllOk, About::Slots(b"+OK\r\n")),
-        by_keys => return split_by_keys(by_keys, args, seed),
     };
     let bytes = whole(args);
     Ok((members.iter().map(|&member| (Route::Member(member, about), bytes.clone())).collect(), how))
 }
 
-#[expect(clippy::wildcard_enum_match_arm, reason = "all others are on keys of one slot")]
+/// Returns the merge for a command's combine rule. `places` holds the part of each key.
+fn merge_of(command: &Command, combine: Combine, places: Vec<usize>, seed: HashSeed) -> Merge {
+    let merge = match combine {
+        Combine::Sum => Merge::Sum,
+        Combine::AllOk => Merge::AllOk,
+        Combine::InKeyOrder => Merge::Interleave(places),
+        Combine::Concatenate => Merge::Concatenate,
+        Combine::ScanPages => Merge::Pages(seed),
+        Combine::FirstNonNull => Merge::Any,
+    };
+    if command.is_write() { Merge::Written(merge.into()) } else { merge }
+}
+
 fn split_by_keys(
     id: CommandId,
     args: Args<'_>,
@@ -181,18 +170,14 @@ fn split_by_keys(
     if let Scope::Slot(slot) = scope(id, args, seed) {
         return Ok((vec![(Route::Slot(slot), whole(args))], Merge::One));
     }
-    let (step, how) = match id {
-        CommandId::MGet => (1, None),
-        CommandId::MSet => (2, Some(Merge::Written(Merge::AllOk.into()))),
-        CommandId::Del | CommandId::Unlink => (1, Some(Merge::Written(Merge::Sum.into()))),
-        CommandId::Exists | CommandId::Touch => (1, Some(Merge::Sum)),
-        other => {
-            return Err(Failure::owned(format!(
-                "ERR in a transaction on several nodes the keys of '{}' need one slot: give them a hash tag, as in \
-                 {{user1}}:a and {{user1}}:b",
-                other.command().name
-            )));
-        }
+    let command = id.command();
+    let (Routing::PerSlot(combine), &[KeySpec { step, .. }]) = (command.routing, command.keys)
+    else {
+        return Err(Failure::owned(format!(
+            "ERR in a transaction on several nodes the keys of '{}' need one slot: give them a hash tag, as in \
+             {{user1}}:a and {{user1}}:b",
+            command.name
+        )));
     };
     if !(args.len() - 1).is_multiple_of(step) {
         return Err(Failure::arity(id.command()));
@@ -210,7 +195,7 @@ fn split_by_keys(
         places.push(part);
     }
     let parts = parts.into_iter().map(|(slot, words)| (Route::Slot(slot), words_of(&words)));
-    Ok((parts.collect(), how.unwrap_or(Merge::Interleave(places))))
+    Ok((parts.collect(), merge_of(command, combine, places, seed)))
 }
 
 /// Divides the commands of a transaction: each is executed on its own.
@@ -240,8 +225,8 @@ pub(crate) fn split_queue(queue: &Queue, (seed, members): Among<'_>) -> Result<D
 }
 
 /// Whether a queued command without keys has the same effect at any member.
-pub(crate) const fn is_answered_anywhere(id: CommandId) -> bool {
-    matches!(id, CommandId::Echo | CommandId::Ping | CommandId::Time | CommandId::Unwatch)
+pub(crate) fn is_answered_anywhere(id: CommandId) -> bool {
+    id.command().routing == Routing::AnyNode
 }
 
 /// A transaction as one request: `MULTI`, its commands, `EXEC`.

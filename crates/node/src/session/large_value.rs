@@ -20,7 +20,7 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::decode::Awaited;
-use ringhold_wire::resp::table::{CommandId, find};
+use ringhold_wire::resp::table::{CommandId, Streamed, find};
 
 use crate::args::LargeArg;
 use crate::shard::Key;
@@ -138,23 +138,6 @@ impl Incoming {
     }
 }
 
-/// Which argument is the key of argument `arg`, if that is a value which the command can take in pages.
-pub(crate) const fn key_of_value(id: CommandId, arg: usize) -> Option<usize> {
-    match (id, arg) {
-        (
-            CommandId::Set
-            | CommandId::SetNx
-            | CommandId::GetSet
-            | CommandId::Append
-            | CommandId::ExSet,
-            2,
-        )
-        | (CommandId::SetEx | CommandId::PSetEx | CommandId::SetRange, 3) => Some(1),
-        (CommandId::MSet | CommandId::MSetNx, 2..) if arg.is_multiple_of(2) => Some(arg - 1),
-        _ => None,
-    }
-}
-
 /// Which command an argument is of that it waits for, and its key, if that is a value which can be received apart from the rest.
 pub(crate) fn value_awaited(
     rest: &[u8],
@@ -162,18 +145,18 @@ pub(crate) fn value_awaited(
 ) -> Option<(CommandId, Range<usize>)> {
     let id = find(rest.get(awaited.args.first()?.clone())?)?;
     let is_apart = awaited.len >= STREAMED_LEN_MIN && awaited.line <= BEFORE_LEN_MAX;
-    let key = key_of_value(id, awaited.args.len()).filter(|_| is_apart)?;
+    let key = id.command().streamed.key_of(awaited.args.len()).filter(|_| is_apart)?;
     Some((id, awaited.args.get(key)?.clone()))
 }
 
 /// Whether a command may bring several values that are received into pages.
-pub(crate) const fn has_many_values(id: CommandId) -> bool {
-    matches!(id, CommandId::MSet | CommandId::MSetNx)
+pub(crate) fn has_many_values(id: CommandId) -> bool {
+    id.command().streamed == Streamed::Pairs
 }
 
 /// Whether a value of a command is gathered while others take the room for it.
-pub(crate) const fn may_be_gathered(id: CommandId) -> bool {
-    has_many_values(id) || matches!(id, CommandId::Append | CommandId::SetRange)
+pub(crate) fn may_be_gathered(id: CommandId) -> bool {
+    matches!(id.command().streamed, Streamed::Pairs | Streamed::Fragment(_))
 }
 
 /// Whether a value for `slot` is put into pages of this node as it comes; one that another member is to have is gathered

@@ -51,7 +51,7 @@ pub struct RespSession {
     /// The bytes that they take.
     pub(crate) watched_len: usize,
     /// Its last command, as an index of the table.
-    pub(crate) command: u8,
+    pub(crate) command: u16,
     /// Which of the subcommands of that; `u8::MAX`: none.
     pub(crate) subcommand: u8,
     /// The `WAIT` that goes on.
@@ -109,7 +109,7 @@ impl RespSession {
             queue: None,
             watched: BTreeMap::new(),
             watched_len: 0,
-            command: u8::MAX,
+            command: u16::MAX,
             subcommand: u8::MAX,
             wait: None,
             listing: None,

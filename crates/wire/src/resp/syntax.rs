@@ -16,209 +16,6 @@ use alloc::vec::Vec;
 
 /// Marks a group that repeats the preceding arguments.
 const AGAIN: &str = "...";
-const ONE: &str = "O(1)";
-const KEYS: &str = "O(N) where N is the number of keys";
-const VALUE: &str = "O(N) where N is the length of the value";
-const ALL_KEYS: &str = "O(N) where N is the number of keys in the database";
-const CLIENTS: &str = "O(N) where N is the number of connections";
-const COMMANDS: &str = "O(N) where N is the number of commands";
-const NODES: &str = "O(N) where N is the number of nodes";
-const SLOTS: &str = "O(N) where N is the number of slots";
-
-/// The argument syntax and time complexity of a command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Syntax {
-    /// The arguments after the name, in this module's notation. Empty if there are none.
-    pub arguments: &'static str,
-    /// The time complexity, in big O notation.
-    pub complexity: &'static str,
-}
-
-/// Name (as in the command table), arguments and complexity of each command.
-const SYNTAXES: &[(&str, &str, &str)] = &[
-    ("get", "key", ONE),
-    (
-        "set",
-        "key value [NX|XX|IFEQ comparison-value] [GET] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL]",
-        ONE,
-    ),
-    ("mget", "key [key ...]", KEYS),
-    ("mset", "key value [key value ...]", KEYS),
-    ("msetnx", "key value [key value ...]", KEYS),
-    ("setex", "key seconds value", ONE),
-    ("psetex", "key milliseconds value", ONE),
-    ("setnx", "key value", ONE),
-    (
-        "getex",
-        "key [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|PERSIST]",
-        ONE,
-    ),
-    ("getdel", "key", ONE),
-    ("getset", "key value", ONE),
-    ("delifeq", "key value", ONE),
-    ("exget", "key [WITHTTL]", ONE),
-    (
-        "exset",
-        "key value [NX|XX] [VER version] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds|KEEPTTL] [STALEFOR milliseconds] [WITHVERSION]",
-        ONE,
-    ),
-    ("excad", "key version", ONE),
-    (
-        "exincrby",
-        "key increment [DEF first] [NX|XX] [VER version] [EX seconds|PX milliseconds|EXAT unix-time-seconds|PXAT unix-time-milliseconds] [KEEPTTL] [WITHVERSION]",
-        ONE,
-    ),
-    ("incr", "key", ONE),
-    ("decr", "key", ONE),
-    ("incrby", "key increment", ONE),
-    ("decrby", "key decrement", ONE),
-    ("incrbyfloat", "key number", ONE),
-    ("append", "key value", VALUE),
-    ("strlen", "key", ONE),
-    ("getrange", "key start end", "O(N) where N is the length of the returned substring"),
-    ("substr", "key start end", "O(N) where N is the length of the returned substring"),
-    ("setrange", "key offset value", VALUE),
-    ("del", "key [key ...]", KEYS),
-    ("unlink", "key [key ...]", KEYS),
-    ("exists", "key [key ...]", KEYS),
-    ("touch", "key [key ...]", KEYS),
-    ("type", "key", ONE),
-    ("expire", "key seconds [NX|XX|GT|LT]", ONE),
-    ("pexpire", "key milliseconds [NX|XX|GT|LT]", ONE),
-    ("expireat", "key unix-time-seconds [NX|XX|GT|LT]", ONE),
-    ("pexpireat", "key unix-time-milliseconds [NX|XX|GT|LT]", ONE),
-    ("ttl", "key", ONE),
-    ("pttl", "key", ONE),
-    ("expiretime", "key", ONE),
-    ("pexpiretime", "key", ONE),
-    ("persist", "key", ONE),
-    ("rename", "key newkey", VALUE),
-    ("renamenx", "key newkey", VALUE),
-    ("copy", "source destination [DB destination-db] [REPLACE]", VALUE),
-    ("object", "", ONE),
-    ("object|encoding", "key", ONE),
-    ("object|freq", "key", ONE),
-    ("object|help", "", ONE),
-    ("object|idletime", "key", ONE),
-    ("object|refcount", "key", ONE),
-    ("randomkey", "", ONE),
-    (
-        "scan",
-        "cursor [MATCH pattern] [COUNT count] [TYPE type]",
-        "O(1) for every call, O(N) for a complete iteration, where N is the number of keys in the database",
-    ),
-    ("keys", "pattern", ALL_KEYS),
-    ("dbsize", "", SLOTS),
-    ("flushdb", "[ASYNC|SYNC]", SLOTS),
-    ("flushall", "[ASYNC|SYNC]", SLOTS),
-    ("wait", "numreplicas timeout", ONE),
-    ("multi", "", ONE),
-    ("exec", "", "The total complexity of the commands in the transaction"),
-    ("discard", "", "O(N) where N is the number of watched keys"),
-    ("watch", "key [key ...]", KEYS),
-    ("unwatch", "", "O(N) where N is the number of watched keys"),
-    ("ping", "[message]", ONE),
-    ("echo", "message", ONE),
-    ("select", "index", ONE),
-    ("auth", "[username] password", ONE),
-    ("hello", "[protover [AUTH username password] [SETNAME clientname]]", ONE),
-    ("reset", "", ONE),
-    ("quit", "", ONE),
-    ("client", "", ONE),
-    ("client|getname", "", ONE),
-    ("client|help", "", ONE),
-    ("client|id", "", ONE),
-    ("client|info", "", ONE),
-    (
-        "client|kill",
-        "<ip:port|<[ID client-id]|[TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[USER username]|[ADDR ip:port]|[LADDR ip:port]|[SKIPME <YES|NO>]|[MAXAGE maxage]> [...]>",
-        CLIENTS,
-    ),
-    (
-        "client|list",
-        "[TYPE <NORMAL|MASTER|REPLICA|PUBSUB>] [ID client-id [client-id ...]]",
-        CLIENTS,
-    ),
-    ("client|no-evict", "<ON|OFF>", ONE),
-    ("client|no-touch", "<ON|OFF>", ONE),
-    ("client|pause", "timeout [WRITE|ALL]", ONE),
-    ("client|reply", "<ON|OFF|SKIP>", ONE),
-    ("client|setinfo", "<LIB-NAME libname|LIB-VER libver>", ONE),
-    ("client|setname", "connection-name", ONE),
-    ("client|unblock", "client-id [TIMEOUT|ERROR]", CLIENTS),
-    ("client|unpause", "", ONE),
-    ("info", "[section [section ...]]", SLOTS),
-    ("time", "", ONE),
-    ("role", "", ONE),
-    ("command", "", COMMANDS),
-    ("command|count", "", COMMANDS),
-    ("command|docs", "[command-name [command-name ...]]", COMMANDS),
-    ("command|getkeys", "command [argument [argument ...]]", KEYS),
-    ("command|getkeysandflags", "command [argument [argument ...]]", KEYS),
-    ("command|help", "", ONE),
-    ("command|info", "[command-name [command-name ...]]", COMMANDS),
-    ("command|list", "[FILTERBY <MODULE module-name|ACLCAT category|PATTERN pattern>]", COMMANDS),
-    ("config", "", ONE),
-    ("config|get", "parameter [parameter ...]", "O(N) where N is the number of parameters"),
-    ("config|help", "", ONE),
-    ("config|resetstat", "", ONE),
-    (
-        "config|set",
-        "parameter value [parameter value ...]",
-        "O(N) where N is the number of parameters",
-    ),
-    ("cluster", "", ONE),
-    ("cluster|countkeysinslot", "slot", ONE),
-    ("cluster|getkeysinslot", "slot count", "O(N) where N is the number of requested keys"),
-    ("cluster|help", "", ONE),
-    ("cluster|hot-keys", "count", ONE),
-    ("cluster|info", "", SLOTS),
-    ("cluster|key-delete", "key expected", ONE),
-    ("cluster|key-export", "key", ONE),
-    ("cluster|key-guard", "key token", ONE),
-    ("cluster|key-import", "key expected header value", ONE),
-    ("cluster|key-watch", "key", ONE),
-    ("cluster|keyslot", "key", ONE),
-    ("cluster|links", "", NODES),
-    ("cluster|load-report", "", SLOTS),
-    ("cluster|myid", "", ONE),
-    ("cluster|myshardid", "", ONE),
-    ("cluster|nodes", "", SLOTS),
-    ("cluster|operations", "[cancelled-id]", ONE),
-    ("cluster|replicas", "node-id", NODES),
-    ("cluster|shards", "", SLOTS),
-    ("cluster|slaves", "node-id", NODES),
-    ("cluster|slot-load", "count", SLOTS),
-    (
-        "cluster|slot-stats",
-        "<ORDERBY metric [LIMIT limit] [ASC | DESC] | SLOTSRANGE start-slot end-slot>",
-        SLOTS,
-    ),
-    ("cluster|slots", "", SLOTS),
-    ("asking", "", ONE),
-    ("readonly", "", ONE),
-    ("readwrite", "", ONE),
-    ("hotkeys", "", ONE),
-    ("hotkeys|get", "", "O(K) where K is the number of keys returned"),
-    ("hotkeys|help", "", ONE),
-    ("hotkeys|reset", "", ONE),
-    (
-        "hotkeys|start",
-        "METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]]",
-        ONE,
-    ),
-    ("hotkeys|stop", "", ONE),
-    ("memory", "", ONE),
-    ("memory|help", "", ONE),
-    ("memory|usage", "key [SAMPLES count]", ONE),
-];
-
-/// Looks up a command or `command|subcommand` by its lowercase name.
-#[must_use]
-pub fn of(name: &str) -> Option<Syntax> {
-    let (_, arguments, complexity) = SYNTAXES.iter().find(|(known, _, _)| *known == name)?;
-    Some(Syntax { arguments, complexity })
-}
 
 /// The type of an argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -449,7 +246,9 @@ mod tests {
             ),
             ("randomkey", ""),
         ] {
-            let parsed = parse(of(name).expect("the command exists").arguments);
+            let (command, subcommand) = name.split_once('|').unwrap_or((name, ""));
+            let id = table::find(command.as_bytes()).expect("a known command");
+            let parsed = parse(id.resolve(subcommand.as_bytes()).syntax);
             let text: Vec<String> = parsed.iter().map(shown).collect();
             assert_eq!(text.join(" "), arguments, "{name}");
         }
@@ -478,15 +277,11 @@ mod tests {
         let all = table::COMMANDS
             .iter()
             .flat_map(|command| core::iter::once(command).chain(command.subcommands));
-        let mut count = 0;
         for command in all {
-            let syntax = of(command.name).unwrap_or_else(|| panic!("{} has no syntax", command.name));
-            count += 1;
-            let arguments: usize = parse(syntax.arguments).iter().map(words).sum();
+            let arguments: usize = parse(command.syntax).iter().map(words).sum();
             let least = command.name.split('|').count() + arguments;
             let is_exact = usize::from(command.arity.unsigned_abs()) == least;
             assert!(is_exact || !command.subcommands.is_empty(), "{} takes {least}", command.name);
         }
-        assert_eq!(count, SYNTAXES.len(), "every syntax belongs to a command");
     }
 }

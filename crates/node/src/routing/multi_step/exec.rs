@@ -63,7 +63,7 @@ pub(super) fn begin(
     }
     let mut written = BTreeSet::new();
     for (id, args) in queue.iter().filter(|(id, _)| id.command().is_write()) {
-        written.extend(id.command().key_words(args.len()).map(|idx| args.get(idx)));
+        written.extend(args.keys(id.command()));
     }
     let (mut shares, mut deciding) = (Vec::new(), None);
     for watched in session.watched.values() {

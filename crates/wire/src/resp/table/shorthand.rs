@@ -1,0 +1,94 @@
+//! Short names for the key specifications, flags, tips and texts that many rows share.
+
+use super::{Flags, KeySpec};
+
+const fn spec(first: usize, last: i8, step: usize, access: &'static [&'static str]) -> KeySpec {
+    KeySpec { first, last, step, access, notes: None }
+}
+
+pub(super) const READ: &[KeySpec] = &[spec(1, 0, 1, &["RO", "access"])];
+pub(super) const INSPECT: &[KeySpec] = &[spec(1, 0, 1, &["RO"])];
+pub(super) const READ_ALL: &[KeySpec] = &[spec(1, -1, 1, &["RO", "access"])];
+pub(super) const INSPECT_ALL: &[KeySpec] = &[spec(1, -1, 1, &["RO"])];
+pub(super) const INSPECT_SECOND: &[KeySpec] = &[spec(2, 0, 1, &["RO"])];
+pub(super) const CHANGE_SECOND: &[KeySpec] = &[spec(2, 0, 1, &["RW", "update"])];
+pub(super) const COPY: &[KeySpec] =
+    &[spec(1, 0, 1, &["RO", "access"]), spec(2, 0, 1, &["OW", "update"])];
+pub(super) const REPLACE: &[KeySpec] = &[spec(1, 0, 1, &["OW", "update"])];
+pub(super) const CREATE: &[KeySpec] = &[spec(1, 0, 1, &["OW", "insert"])];
+pub(super) const SET: &[KeySpec] = &[KeySpec {
+    notes: Some("RW and ACCESS due to the optional `GET` argument"),
+    ..spec(1, 0, 1, &["RW", "access", "update", "variable_flags"])
+}];
+pub(super) const READ_EXPIRE: &[KeySpec] = &[KeySpec {
+    notes: Some("RW and UPDATE because it changes the TTL"),
+    ..spec(1, 0, 1, &["RW", "access", "update"])
+}];
+pub(super) const CHANGE: &[KeySpec] = &[spec(1, 0, 1, &["RW", "access", "update"])];
+pub(super) const UPDATE: &[KeySpec] = &[spec(1, 0, 1, &["RW", "update"])];
+pub(super) const EXTEND: &[KeySpec] = &[spec(1, 0, 1, &["RW", "insert"])];
+pub(super) const TAKE: &[KeySpec] = &[spec(1, 0, 1, &["RW", "access", "delete"])];
+pub(super) const DELETE_ALL: &[KeySpec] = &[spec(1, -1, 1, &["RM", "delete"])];
+pub(super) const REPLACE_PAIRS: &[KeySpec] = &[spec(1, -1, 2, &["OW", "update"])];
+pub(super) const CREATE_PAIRS: &[KeySpec] = &[spec(1, -1, 2, &["OW", "insert"])];
+pub(super) const MOVE: &[KeySpec] =
+    &[spec(1, 0, 1, &["RW", "access", "delete"]), spec(2, 0, 1, &["OW", "update"])];
+pub(super) const MOVE_NEW: &[KeySpec] =
+    &[spec(1, 0, 1, &["RW", "access", "delete"]), spec(2, 0, 1, &["OW", "insert"])];
+
+// R: read-only, W: write, M: may allocate memory, F: fast, LS: allowed while loading or stale,
+// C: in the `@connection` category.
+pub(super) const R: Flags = Flags::READONLY;
+pub(super) const W: Flags = Flags::WRITE;
+pub(super) const RF: Flags = R.and(Flags::FAST);
+pub(super) const WF: Flags = W.and(Flags::FAST);
+pub(super) const WM: Flags = W.and(Flags::DENYOOM);
+pub(super) const WMF: Flags = WM.and(Flags::FAST);
+pub(super) const LS: Flags = Flags::LOADING.and(Flags::STALE);
+pub(super) const LSF: Flags = LS.and(Flags::FAST);
+pub(super) const LSC: Flags = LS.and(Flags::CONNECTION_CATEGORY);
+/// Before and around everything else: authentication, transactions.
+pub(super) const ALWAYS: Flags = LSF.and(Flags::NOSCRIPT).and(Flags::ALLOW_BUSY);
+pub(super) const HANDSHAKE: Flags = ALWAYS.and(Flags::NO_AUTH);
+pub(super) const SERVER: Flags = LS.and(Flags::NOSCRIPT);
+pub(super) const ADMIN: Flags = SERVER.and(Flags::ADMIN).and(Flags::DANGEROUS);
+pub(super) const DANGER: Flags = Flags::DANGEROUS;
+
+pub(super) const VOLATILE: &[&str] = &["nondeterministic_output"];
+pub(super) const UNORDERED: &[&str] = &["nondeterministic_output_order"];
+pub(super) const MULTI_SHARD: &[&str] = &["request_policy:multi_shard"];
+pub(super) const MULTI_SHARD_ALL: &[&str] =
+    &["request_policy:multi_shard", "response_policy:all_succeeded"];
+pub(super) const MULTI_SHARD_MIN: &[&str] =
+    &["request_policy:multi_shard", "response_policy:agg_min"];
+pub(super) const MULTI_SHARD_SUM: &[&str] =
+    &["request_policy:multi_shard", "response_policy:agg_sum"];
+pub(super) const ALL_SHARDS: &[&str] =
+    &["request_policy:all_shards", "response_policy:all_succeeded"];
+pub(super) const ALL_SHARDS_SUM: &[&str] =
+    &["request_policy:all_shards", "response_policy:agg_sum"];
+pub(super) const ALL_SHARDS_MIN: &[&str] =
+    &["request_policy:all_shards", "response_policy:agg_min"];
+pub(super) const KEYS_TIPS: &[&str] =
+    &["request_policy:all_shards", "nondeterministic_output_order"];
+pub(super) const RANDOM_TIPS: &[&str] = &["request_policy:all_shards", "nondeterministic_output"];
+pub(super) const SCAN_TIPS: &[&str] = &["nondeterministic_output", "request_policy:special"];
+pub(super) const INFO_TIPS: &[&str] =
+    &["nondeterministic_output", "request_policy:all_shards", "response_policy:special"];
+pub(super) const CONFIG_TIPS: &[&str] =
+    &["request_policy:all_nodes", "response_policy:all_succeeded"];
+
+pub(super) const O_KEYS: &str = "O(N) where N is the number of keys";
+pub(super) const O_VALUE: &str = "O(N) where N is the length of the value";
+pub(super) const O_DATABASE: &str = "O(N) where N is the number of keys in the database";
+pub(super) const O_CLIENTS: &str = "O(N) where N is the number of connections";
+pub(super) const O_COMMANDS: &str = "O(N) where N is the number of commands";
+pub(super) const O_NODES: &str = "O(N) where N is the number of nodes";
+pub(super) const O_SLOTS: &str = "O(N) where N is the number of slots";
+
+// Replies of a node that is the primary of no slot.
+pub(super) const ZERO: &[u8] = b":0\r\n";
+pub(super) const NULL: &[u8] = b"$-1\r\n";
+pub(super) const OK: &[u8] = b"+OK\r\n";
+pub(super) const EMPTY_ARRAY: &[u8] = b"*0\r\n";
+pub(super) const EMPTY_PAGE: &[u8] = b"*2\r\n$1\r\n0\r\n*0\r\n";

@@ -1,0 +1,327 @@
+//! The rows of subcommands. The handler of the parent command executes them.
+
+#[expect(clippy::wildcard_imports, reason = "the module exists to be imported whole")]
+use super::shorthand::*;
+use super::{Combine, Command, CommandId, Group, Routing, Traits};
+
+macro_rules! subcommands {
+    ($id:ident in $group:ident: $({ $($field:ident: $value:expr,)* })*) => {
+        &[$(Command {
+            id: CommandId::$id,
+            group: Group::$group,
+            $($field: $value,)*
+            ..Command::DEFAULT
+        },)*]
+    };
+}
+
+pub(super) const CLIENT: &[Command] = subcommands! {
+    Client in Connection:
+    {
+        name: "client|getname", arity: 2, since: "2.6.9", flags: SERVER,
+        summary: "Returns the name of the connection.",
+    }
+    {
+        name: "client|help", arity: 2, since: "5.0.0", flags: LS,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "client|id", arity: 2, since: "5.0.0", flags: SERVER,
+        summary: "Returns the number of the connection.",
+    }
+    {
+        name: "client|info", arity: 2, since: "6.2.0", flags: SERVER, tips: VOLATILE,
+        summary: "Describes the connection.",
+    }
+    {
+        name: "client|kill", arity: -3, since: "2.4.0", flags: ADMIN,
+        syntax: "<ip:port|<[ID client-id]|[TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[USER username]|[ADDR ip:port]|[LADDR ip:port]|[SKIPME <YES|NO>]|[MAXAGE maxage]> [...]>",
+        complexity: O_CLIENTS, summary: "Closes connections.",
+    }
+    {
+        name: "client|list", arity: -2, since: "2.4.0", flags: ADMIN, tips: VOLATILE,
+        syntax: "[TYPE <NORMAL|MASTER|REPLICA|PUBSUB>] [ID client-id [client-id ...]]",
+        complexity: O_CLIENTS, summary: "Lists the open connections.",
+    }
+    {
+        name: "client|no-evict", arity: 3, since: "7.0.0", flags: ADMIN,
+        syntax: "<ON|OFF>", summary: "Accepted: connections are never closed to make room.",
+    }
+    {
+        name: "client|no-touch", arity: 3, since: "7.2.0", flags: SERVER,
+        syntax: "<ON|OFF>", summary: "Chooses whether reads of the connection count for eviction.",
+    }
+    {
+        name: "client|pause", arity: -3, since: "3.0.0", flags: ADMIN,
+        syntax: "timeout [WRITE|ALL]", summary: "Has commands wait for a time.",
+    }
+    {
+        name: "client|reply", arity: 3, since: "3.2.0", flags: SERVER,
+        syntax: "<ON|OFF|SKIP>", summary: "Chooses whether commands are answered.",
+    }
+    {
+        name: "client|setinfo", arity: 4, since: "7.2.0", flags: SERVER,
+        syntax: "<LIB-NAME libname|LIB-VER libver>",
+        summary: "Names the client's library and its version.",
+    }
+    {
+        name: "client|setname", arity: 3, since: "2.6.9", flags: SERVER,
+        syntax: "connection-name", summary: "Names the connection.",
+    }
+    {
+        name: "client|unblock", arity: -3, since: "5.0.0", flags: ADMIN,
+        syntax: "client-id [TIMEOUT|ERROR]", complexity: O_CLIENTS,
+        summary: "Ends the wait of a client in a blocking command.",
+    }
+    {
+        name: "client|unpause", arity: 2, since: "6.2.0", flags: ADMIN,
+        summary: "Ends a pause.",
+    }
+};
+
+pub(super) const COMMAND: &[Command] = subcommands! {
+    Command in Server:
+    {
+        name: "command|count", arity: 2, since: "2.8.13", flags: LSC,
+        complexity: O_COMMANDS, summary: "Returns the number of commands.",
+    }
+    {
+        name: "command|docs", arity: -2, since: "7.0.0", flags: LSC, tips: UNORDERED,
+        syntax: "[command-name [command-name ...]]", complexity: O_COMMANDS,
+        summary: "Returns what commands do.",
+    }
+    {
+        name: "command|getkeys", arity: -3, since: "2.8.13", flags: LSC,
+        syntax: "command [argument [argument ...]]", complexity: O_KEYS,
+        summary: "Returns the keys among the words of a command.",
+    }
+    {
+        name: "command|getkeysandflags", arity: -3, since: "7.0.0", flags: LSC,
+        syntax: "command [argument [argument ...]]", complexity: O_KEYS,
+        summary: "Returns the keys among the words of a command, and what is done with them.",
+    }
+    {
+        name: "command|help", arity: 2, since: "5.0.0", flags: LSC,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "command|info", arity: -2, since: "2.8.13", flags: LSC, tips: UNORDERED,
+        syntax: "[command-name [command-name ...]]", complexity: O_COMMANDS,
+        summary: "Returns how commands are called.",
+    }
+    {
+        name: "command|list", arity: -2, since: "7.0.0", flags: LSC, tips: UNORDERED,
+        syntax: "[FILTERBY <MODULE module-name|ACLCAT category|PATTERN pattern>]",
+        complexity: O_COMMANDS, summary: "Returns the names of the commands.",
+    }
+};
+
+pub(super) const CONFIG: &[Command] = subcommands! {
+    Config in Server:
+    {
+        name: "config|get", arity: -3, since: "2.0.0", flags: ADMIN,
+        syntax: "parameter [parameter ...]",
+        complexity: "O(N) where N is the number of parameters", summary: "Returns settings.",
+    }
+    {
+        name: "config|help", arity: 2, since: "5.0.0", flags: LS,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "config|resetstat", arity: 2, since: "2.0.0", flags: ADMIN,
+        summary: "Sets the statistics to zero.",
+    }
+    {
+        name: "config|set", arity: -4, since: "2.0.0", flags: ADMIN, tips: CONFIG_TIPS,
+        syntax: "parameter value [parameter value ...]",
+        complexity: "O(N) where N is the number of parameters", summary: "Changes settings.",
+    }
+};
+
+pub(super) const OBJECT: &[Command] = subcommands! {
+    Object in Generic:
+    {
+        name: "object|encoding", arity: 3, since: "2.2.3", flags: R, keys: INSPECT_SECOND,
+        tips: VOLATILE,
+        syntax: "key", summary: "Returns how Redis would keep a key's value.",
+    }
+    {
+        name: "object|freq", arity: 3, since: "4.0.0", flags: R, keys: INSPECT_SECOND,
+        tips: VOLATILE,
+        syntax: "key", summary: "Returns how often a key was used of late, 0 to 3.",
+    }
+    {
+        name: "object|help", arity: 2, since: "6.2.0", flags: LS,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "object|idletime", arity: 3, since: "2.2.3", flags: R, keys: INSPECT_SECOND,
+        tips: VOLATILE,
+        syntax: "key", summary: "Fails: when a key was last used is not kept.",
+    }
+    {
+        name: "object|refcount", arity: 3, since: "2.2.3", flags: R, keys: INSPECT_SECOND,
+        tips: VOLATILE,
+        syntax: "key", summary: "Returns 1.",
+    }
+};
+
+pub(super) const MEMORY: &[Command] = subcommands! {
+    Memory in Server:
+    {
+        name: "memory|help", arity: 2, since: "4.0.0", flags: LS,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "memory|usage", arity: -3, since: "4.0.0", flags: R, keys: INSPECT_SECOND,
+        syntax: "key [SAMPLES count]", summary: "Returns the bytes that a key and its value take.",
+    }
+};
+
+pub(super) const HOTKEYS: &[Command] = subcommands! {
+    HotKeys in Server:
+    {
+        name: "hotkeys|get", arity: 2, since: "8.6.0", flags: ADMIN, tips: ALL_SHARDS,
+        routing: Routing::AllSlots { combine: Combine::Concatenate, empty: NULL },
+        complexity: "O(K) where K is the number of keys that are told",
+        summary: "Returns the keys that took most since HOTKEYS START, for each node.",
+    }
+    {
+        name: "hotkeys|help", arity: 2, since: "8.6.0", flags: LS,
+        routing: Routing::AllSlots { combine: Combine::FirstNonNull, empty: NULL },
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "hotkeys|reset", arity: 2, since: "8.6.0", flags: ADMIN, tips: ALL_SHARDS,
+        routing: Routing::AllSlots { combine: Combine::AllOk, empty: OK },
+        summary: "Forgets what was measured.",
+    }
+    {
+        name: "hotkeys|start", arity: -4, since: "8.6.0", flags: ADMIN, tips: ALL_SHARDS,
+        routing: Routing::AllSlots { combine: Combine::AllOk, empty: OK },
+        syntax: "METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]]",
+        summary: "Begins to measure which keys take most.",
+    }
+    {
+        name: "hotkeys|stop", arity: 2, since: "8.6.0", flags: ADMIN, tips: ALL_SHARDS,
+        routing: Routing::AllSlots { combine: Combine::FirstNonNull, empty: NULL },
+        summary: "Ends that, and keeps what was measured.",
+    }
+};
+
+pub(super) const CLUSTER: &[Command] = subcommands! {
+    Cluster in Cluster:
+    {
+        name: "cluster|countkeysinslot", arity: 3, since: "3.0.0", flags: LS,
+        syntax: "slot", summary: "Counts the keys of a slot.",
+    }
+    {
+        name: "cluster|getkeysinslot", arity: 4, since: "3.0.0", flags: LS, tips: UNORDERED,
+        syntax: "slot count", complexity: "O(N) where N is the number of requested keys",
+        summary: "Returns keys of a slot.",
+    }
+    {
+        name: "cluster|help", arity: 2, since: "5.0.0", flags: LS,
+        summary: "Lists the subcommands.",
+    }
+    {
+        name: "cluster|hot-keys", arity: 3, since: "8.2.0", flags: ADMIN, tips: ALL_SHARDS,
+        routing: Routing::AllNodes, traits: Traits::INTERNAL,
+        syntax: "count",
+        summary: "Between nodes only: returns the keys that are asked for most, as GET /v1/hotkeys tells them.",
+    }
+    {
+        name: "cluster|info", arity: 2, since: "3.0.0", flags: LS, tips: VOLATILE,
+        complexity: O_SLOTS, summary: "Describes the state of the cluster.",
+    }
+    {
+        name: "cluster|key-delete", arity: 4, since: "8.2.0", flags: ADMIN.and(W),
+        keys: CHANGE_SECOND,
+        traits: Traits::INTERNAL,
+        syntax: "key expected",
+        summary: "Between nodes only: deletes an entry that has not changed.",
+    }
+    {
+        name: "cluster|key-export", arity: 3, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,
+        traits: Traits::INTERNAL,
+        syntax: "key", summary: "Between nodes only: returns an entry with its metadata.",
+    }
+    {
+        name: "cluster|key-guard", arity: 4, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,
+        traits: Traits::INTERNAL,
+        syntax: "key token",
+        summary: "Between nodes only: aborts its transaction if a watched key has changed.",
+    }
+    {
+        name: "cluster|key-import", arity: 6, since: "8.2.0", flags: ADMIN.and(WM),
+        keys: CHANGE_SECOND,
+        traits: Traits::INTERNAL,
+        syntax: "key expected header value",
+        summary: "Between nodes only: writes an entry with its metadata to a key that has not changed.",
+    }
+    {
+        name: "cluster|key-watch", arity: 3, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,
+        traits: Traits::INTERNAL,
+        syntax: "key", summary: "Between nodes only: watches a key for a client of another node.",
+    }
+    {
+        name: "cluster|keyslot", arity: 3, since: "3.0.0", flags: LS,
+        syntax: "key", summary: "Returns the slot of a key.",
+    }
+    {
+        name: "cluster|links", arity: 2, since: "7.0.0", flags: LS, tips: VOLATILE,
+        complexity: O_NODES, summary: "Lists the connections to other nodes.",
+    }
+    {
+        name: "cluster|load-report", arity: 2, since: "8.2.0", flags: ADMIN, tips: ALL_SHARDS,
+        routing: Routing::AllNodes, traits: Traits::INTERNAL,
+        complexity: O_SLOTS,
+        summary: "Between nodes only: returns what the slots of each node cost, in the nodes' own words to each other.",
+    }
+    {
+        name: "cluster|myid", arity: 2, since: "3.0.0", flags: LS,
+        summary: "Returns the id of the node.",
+    }
+    {
+        name: "cluster|myshardid", arity: 2, since: "7.2.0", flags: LS, tips: VOLATILE,
+        summary: "Returns the id of the node: each orders slots of its own.",
+    }
+    {
+        name: "cluster|nodes", arity: 2, since: "3.0.0", flags: LS, tips: VOLATILE,
+        complexity: O_SLOTS, summary: "Lists the nodes and their slots.",
+    }
+    {
+        name: "cluster|operations", arity: -2, since: "8.2.0", flags: ADMIN, tips: ALL_SHARDS,
+        routing: Routing::AllNodes, traits: Traits::INTERNAL,
+        syntax: "[cancelled-id]",
+        summary: "Between nodes only: returns what moves slots or deletes keys, as GET /v1/cluster/operations tells it, after one was cancelled.",
+    }
+    {
+        name: "cluster|replicas", arity: 3, since: "5.0.0", flags: ADMIN, tips: VOLATILE,
+        syntax: "node-id", complexity: O_NODES,
+        summary: "Lists the replicas of a node: none, since each node orders slots of its own.",
+    }
+    {
+        name: "cluster|shards", arity: 2, since: "7.0.0", flags: LS, tips: VOLATILE,
+        complexity: O_SLOTS, summary: "Lists the nodes and their slots.",
+    }
+    {
+        name: "cluster|slaves", arity: 3, since: "3.0.0", flags: ADMIN, tips: VOLATILE,
+        syntax: "node-id", complexity: O_NODES, summary: "The former name of CLUSTER REPLICAS.",
+    }
+    {
+        name: "cluster|slot-load", arity: 3, since: "8.2.0", flags: ADMIN, tips: ALL_SHARDS,
+        routing: Routing::AllNodes, traits: Traits::INTERNAL,
+        syntax: "count", complexity: O_SLOTS,
+        summary: "Between nodes only: returns what the slots of each node cost, as GET /v1/cluster/load tells it.",
+    }
+    {
+        name: "cluster|slot-stats", arity: -4, since: "8.2.0", flags: LS, tips: ALL_SHARDS,
+        syntax: "<ORDERBY metric [LIMIT limit] [ASC | DESC] | SLOTSRANGE start-slot end-slot>",
+        complexity: O_SLOTS, summary: "Returns what the slots of the node have and cost.",
+    }
+    {
+        name: "cluster|slots", arity: 2, since: "3.0.0", flags: LS, tips: VOLATILE,
+        complexity: O_SLOTS, summary: "Lists the slots and their nodes.",
+    }
+};
