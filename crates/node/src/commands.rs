@@ -4,6 +4,7 @@
 //! access to, and appends its reply. A function that fails returns a [`Failure`]; what it appended until then is taken
 //! back. The table in [`ringhold_wire::resp::table`] has one row per command, which names the handler.
 
+mod atomic;
 mod client;
 pub(crate) mod cluster;
 mod command;
@@ -11,6 +12,7 @@ mod config;
 mod connection;
 mod counters;
 mod deferral;
+mod entry;
 mod expire;
 mod hotkeys;
 pub mod http;
@@ -366,37 +368,6 @@ impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {
     /// [`Failure`] with Redis's text when it is none.
     pub fn integer(&self, idx: usize) -> Result<i64, Failure> {
         number::parse_i64(self.args.get(idx)).ok_or(Failure::NOT_INTEGER)
-    }
-
-    /// Does `work` while the shards `idxs` are held, so that others see all of it or nothing.
-    fn holding<R>(
-        &mut self,
-        idxs: impl FnOnce(&Self) -> Vec<usize>,
-        work: impl FnOnce(&mut Call<'_, 'c, C>) -> R,
-    ) -> R {
-        if self.access.is_holding() {
-            return work(self);
-        }
-        let mut held = Access::holding(self.access.cells(), idxs(self));
-        let done = work(&mut Call {
-            node: self.node,
-            session: &mut *self.session,
-            access: &mut held,
-            now: self.now,
-            args: self.args,
-            large: &mut *self.large,
-            may_exceed: self.may_exceed,
-            counts: &mut *self.counts,
-            out: &mut *self.out,
-        });
-        self.access.add_effort(held.take_effort());
-        done
-    }
-
-    /// The shards of the keys among the arguments of this command.
-    fn shards_of_keys(&self, id: CommandId) -> Vec<usize> {
-        let words = id.command().key_words(self.args.len());
-        words.map(|idx| self.access.cells().shard_of(self.key(idx).at.slot)).collect()
     }
 }
 

@@ -16,6 +16,9 @@ impl Failure {
     pub const SYNTAX: Self = Self::text("ERR syntax error");
     /// An argument, or a stored value, that is no signed 64-bit integer.
     pub const NOT_INTEGER: Self = Self::text("ERR value is not an integer or out of range");
+    /// The key holds a value of a type that the command does not work on.
+    pub const WRONG_TYPE: Self =
+        Self::text("WRONGTYPE Operation against a key holding the wrong kind of value");
     /// A counter would leave 64 bits.
     pub const OVERFLOW: Self = Self::text("ERR increment or decrement would overflow");
     /// A time to wait that is no integer, or too long.

@@ -94,6 +94,23 @@ pub struct Removed {
     pub evicted: u64,
 }
 
+impl CellLog {
+    /// Reports a change to near caches, `WATCH` and fill leases. Most shards have none of them, so
+    /// the write path pays one branch for all observers.
+    #[inline(never)]
+    fn notify_observers(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
+        if let Some(marks) = &mut self.marks {
+            marks.note(slot, change);
+        }
+        if !self.watches.is_empty() {
+            self.tell_watches(namespace, slot, change);
+        }
+        if !self.leases.is_empty() {
+            self.end_leases(namespace, slot, change);
+        }
+    }
+}
+
 impl Log for CellLog {
     #[inline]
     fn append(&mut self, namespace: NamespaceId, slot: Slot, change: Change<'_>) -> Version {
@@ -123,14 +140,8 @@ impl Log for CellLog {
             Change::Evict { .. } => self.removed.evicted += 1,
             Change::Put { .. } | Change::Touch { .. } | Change::Delete { .. } | Change::Clear => {}
         }
-        if let Some(marks) = &mut self.marks {
-            marks.note(slot, &change);
-        }
-        if !self.watches.is_empty() {
-            self.tell_watches(namespace, slot, &change);
-        }
-        if !self.leases.is_empty() {
-            self.end_leases(namespace, slot, &change);
+        if self.marks.is_some() | !self.watches.is_empty() | !self.leases.is_empty() {
+            self.notify_observers(namespace, slot, &change);
         }
         version
     }

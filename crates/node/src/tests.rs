@@ -2,6 +2,7 @@
 
 mod commands;
 mod procedures;
+mod value_types;
 mod versions;
 
 use std::cell::{Ref, RefCell, RefMut};

@@ -40,6 +40,8 @@ const LONGKEY: u16 = 1 << 6;
 /// Mask of the flags that determine the item's layout.
 const SHAPE: u16 = (1 << 7) - 1;
 const KIND_SHIFT: u16 = 7;
+const KIND_MASK: u16 = 15 << KIND_SHIFT;
+const _: () = assert!(KIND_BYTES == 0, "a string has no kind bit set");
 const CREDIT_SHIFT: u16 = 11;
 const CREDIT_MASK: u16 = 7 << CREDIT_SHIFT;
 
@@ -200,7 +202,7 @@ impl<'a> Item<'a> {
     /// other than a hard deadline.
     #[inline(always)]
     pub(crate) fn plain_value_of(self, key: &[u8]) -> Option<&'a [u8]> {
-        if self.flags & SHAPE & !TTL != 0 || self.key_len() != key.len() {
+        if self.flags & (SHAPE & !TTL | KIND_MASK) != 0 || self.key_len() != key.len() {
             return None;
         }
         let (own, rest) = self.bytes.get(self.header_len()..)?.split_at_checked(key.len())?;

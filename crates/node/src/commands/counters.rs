@@ -2,12 +2,13 @@
 
 use ringhold_store::entry::{Decision, EntryRef, Value, ValueRef};
 
+use super::entry::{self, ValueType};
+use super::ops::{self, Addition, NotAdded, Terms};
 use super::options::Lifetime;
-use super::strings::put_as;
 use super::{Call, Done};
 use crate::error::Failure;
 use crate::number;
-use crate::shard::access::{ShardLocks, with_room};
+use crate::shard::access::ShardLocks;
 use crate::shard::content_types::OwnContentType;
 
 const NOT_FLOAT: Failure = Failure::text("ERR value is not a valid float");
@@ -37,83 +38,50 @@ pub(super) fn decrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 
 /// Adds `by` to the counter that is argument 1; a missing one begins at 0, the time to live stays.
 fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> Done {
-    let sum = rewrite(call, |old| {
-        let before = match old {
-            None => Some(0),
-            Some(ValueRef::Bytes(bytes)) => number::parse_i64(bytes),
-            Some(ValueRef::Large(_)) => None,
-        };
-        before.ok_or(Failure::NOT_INTEGER)?.checked_add(by).ok_or(Failure::OVERFLOW)
-    })?;
-    call.reply().integer(sum);
+    let target = call.target(1, ValueType::String);
+    let addition = Addition { by, first: Some(by), terms: keep_ttl(call), is_end_kept: true };
+    match ops::add(call.access, target, addition, |_| true)? {
+        Ok((sum, _)) => call.reply().integer(sum),
+        Err(NotAdded::NotInteger) => return Err(Failure::NOT_INTEGER),
+        Err(NotAdded::Overflow) => return Err(Failure::OVERFLOW),
+        Err(NotAdded::Condition(_)) => unreachable!("the write is unconditional"),
+    }
     Ok(())
 }
 
 /// `INCRBYFLOAT key increment`: 64-bit floating point, where Redis has 80 bits.
 pub(super) fn incrbyfloat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let by = number::parse_f64(call.args.get(2)).ok_or(NOT_FLOAT)?;
-    let Float(text) = rewrite(call, |old| {
-        let before = match old {
-            None => Some(0.0),
-            Some(ValueRef::Bytes(bytes)) => number::parse_f64(bytes),
-            Some(ValueRef::Large(_)) => None,
-        };
-        let sum = before.ok_or(NOT_FLOAT)? + by;
-        if sum.is_finite() { Ok(Float(number::format_f64(sum))) } else { Err(NOT_FINITE) }
+    let (target, terms) = (call.target(1, ValueType::String), keep_ttl(call));
+    let mut buffers = (Err(NOT_FLOAT), OwnContentType::NONE);
+    call.access.write(target.key.at.slot, |cell, cells| {
+        entry::edit_locked(cell, cells, target, &mut buffers, |(sum, content_type), old, clock| {
+            *sum = float_sum(old.as_ref(), by);
+            let Ok(sum) = sum else { return Decision::Keep };
+            if let Some(old) = &old {
+                *content_type = OwnContentType::of(old.content_type());
+            }
+            let deadlines = terms.deadlines(old.as_ref(), clock);
+            ops::put_as(Value::Bytes(sum.as_bytes()), deadlines, content_type.borrow())
+        })
     })?;
-    call.reply().bulk(text.as_bytes());
+    let (sum, _) = buffers;
+    call.reply().bulk(sum?.as_bytes());
     Ok(())
 }
 
-/// A number that can be stored.
-trait Number {
-    /// Its decimal text; `buffer` has room for the longest integer.
-    fn text<'b>(&'b self, buffer: &'b mut itoa::Buffer) -> &'b str;
+/// Returns the decimal text of the entry's value plus `by`. A missing key counts as 0.
+fn float_sum(old: Option<&EntryRef<'_>>, by: f64) -> Result<String, Failure> {
+    let before = match old.map(EntryRef::value) {
+        None => Some(0.0),
+        Some(ValueRef::Bytes(bytes)) => number::parse_f64(bytes),
+        Some(ValueRef::Large(_)) => None,
+    };
+    let sum = before.ok_or(NOT_FLOAT)? + by;
+    if sum.is_finite() { Ok(number::format_f64(sum)) } else { Err(NOT_FINITE) }
 }
 
-impl Number for i64 {
-    fn text<'b>(&'b self, buffer: &'b mut itoa::Buffer) -> &'b str {
-        buffer.format(*self)
-    }
-}
-
-/// A floating-point number as text.
-struct Float(String);
-
-impl Number for Float {
-    fn text<'b>(&'b self, _buffer: &'b mut itoa::Buffer) -> &'b str {
-        &self.0
-    }
-}
-
-/// Replaces the value of argument 1 by the number that `next` makes of it; its time to live stays.
-fn rewrite<C: ShardLocks, N: Number>(
-    call: &mut Call<'_, '_, C>,
-    next: impl Fn(Option<ValueRef<'_>>) -> Result<N, Failure>,
-) -> Result<N, Failure> {
-    let (key, now) = (call.key(1), call.now);
-    let default_ttl = call.node.namespaces.default_ttl(key.namespace);
-    let mut buffer = itoa::Buffer::new();
-    let mut number = Err(Failure::NOT_INTEGER);
-    let mut content_type = OwnContentType::NONE;
-    call.access.write(key.at.slot, |cell, cells| {
-        let clock = cell.clock(key.at.slot, now);
-        with_room(cells, cell, now, |cell| {
-            cell.update(key, now, |old| {
-                number = next(old.as_ref().map(EntryRef::value));
-                if let Some(old) = &old {
-                    content_type = OwnContentType::of(old.content_type());
-                }
-                match &number {
-                    Ok(number) => put_as(
-                        Value::Bytes(number.text(&mut buffer).as_bytes()),
-                        Lifetime::Keep.deadlines(old.as_ref(), (clock, default_ttl)),
-                        content_type.borrow(),
-                    ),
-                    Err(_) => Decision::Keep,
-                }
-            })
-        })
-    })?;
-    number
+/// Returns the options of a write that keeps the TTL. A new key gets its namespace's default TTL.
+fn keep_ttl<C: ShardLocks>(call: &Call<'_, '_, C>) -> Terms {
+    Terms::of(Lifetime::Keep, call.node.namespaces.default_ttl(call.session.namespace))
 }

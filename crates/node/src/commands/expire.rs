@@ -1,15 +1,14 @@
 //! The commands about the time to live of a key. A change of it keeps the entry's version.
-#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
-use ringhold_store::entry::{Decision, Lookup, Outcome};
+use ringhold_store::entry::{Decision, Outcome};
 use ringhold_types::entry::Deadlines;
 use ringhold_types::time::UnixTime;
 
+use super::entry::{self, Usage, ValueType};
 use super::options::{Base, DEADLINE_MAX_MILLIS, Unit};
 use super::{Call, Done};
 use crate::error::Failure;
-use crate::shard::access::{ShardLocks, with_room};
-use crate::stats::Counter;
+use crate::shard::access::ShardLocks;
 
 /// `TTL key`
 pub(super) fn ttl<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
@@ -35,16 +34,10 @@ pub(super) fn pexpiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 /// Answers what `figure` makes of the deadline of argument 1 and the time, both in milliseconds since 1970; -1: it has
 /// none, -2: no such key.
 fn answer<C: ShardLocks>(call: &mut Call<'_, '_, C>, figure: impl Fn(i64, i64) -> i64) -> Done {
-    let (key, now) = (call.key(1), call.now);
-    let number = call.access.read(key.at.slot, |cell| match cell.peek(key, now) {
-        Lookup::Miss | Lookup::Expired => -2,
-        Lookup::Hit(entry) => {
-            let clock = millis(cell.clock(key.at.slot, now));
-            entry.deadlines().hard.map_or(-1, |hard| figure(millis(hard), clock))
-        }
-    });
-    call.counts.add(if number == -2 { Counter::Misses } else { Counter::Hits }, 1);
-    call.reply().integer(number);
+    let number = call.read(call.target(1, ValueType::Any), Usage::Peek, |entry, clock, _| {
+        entry.deadlines().hard.map_or(-1, |hard| figure(millis(hard), millis(clock)))
+    })?;
+    call.reply().integer(number.unwrap_or(-2));
     Ok(())
 }
 
@@ -161,14 +154,8 @@ fn change<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     decide: impl Fn(Deadlines, UnixTime) -> Decision<'static>,
 ) -> Done {
-    let (key, now) = (call.key(1), call.now);
-    let outcome = call.access.write(key.at.slot, |cell, cells| {
-        let clock = cell.clock(key.at.slot, now);
-        with_room(cells, cell, now, |cell| {
-            cell.update(key, now, |old| {
-                old.map_or(Decision::Keep, |entry| decide(entry.deadlines(), clock))
-            })
-        })
+    let outcome = entry::edit(call.access, call.target(1, ValueType::Any), |old, clock| {
+        old.map_or(Decision::Keep, |entry| decide(entry.deadlines(), clock))
     })?;
     call.reply().integer(i64::from(outcome != Outcome::Kept));
     Ok(())

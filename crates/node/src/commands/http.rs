@@ -15,6 +15,7 @@ use ringhold_wire::http::routes::name_of;
 
 use answer::Answer;
 
+use super::entry::{EntryError, Target, ValueType};
 use super::ops::{self, Found, New, NotStored, Stored, Terms};
 use super::options::Lifetime;
 use crate::args::LargeArg;
@@ -25,6 +26,7 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::shard::content_types::OwnContentType;
 use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
+use ringhold_store::entry::EntryRef;
 
 /// The bytes of one request.
 #[derive(Debug)]
@@ -211,7 +213,7 @@ pub fn answer_read(
         is_keep_alive_told: plain.is_keep_alive_told,
     };
     match lookup {
-        Lookup::Hit(entry) => {
+        Lookup::Hit(entry) if ValueType::String.accepts(&entry) => {
             counts.add(Counter::Hits, 1);
             answer.value(&entry, clock);
         }
@@ -219,7 +221,7 @@ pub fn answer_read(
             counts.add(Counter::Misses, 1);
             answer.missing();
         }
-        Lookup::Expired => return None,
+        Lookup::Hit(_) | Lookup::Expired => return None,
     }
     counts.add(Counter::Requests, 1);
     Some(fate)
@@ -345,6 +347,10 @@ fn read<C: ShardLocks>(
     answer: &mut Answer<'_>,
 ) {
     let is_expired = access.read(key.at.slot, |cell| match cell.lookup(key, now) {
+        Lookup::Hit(entry) if !ValueType::String.accepts(&entry) => {
+            answer.failed(EntryError::WrongType);
+            false
+        }
         Lookup::Hit(entry) => {
             answer.is_hit = Some(true);
             let clock = cell.clock(key.at.slot, now);
@@ -417,7 +423,8 @@ fn put<C: ShardLocks>(
     let terms = terms_of(request, answer.node.namespaces.default_ttl(key.namespace));
     let content_type = content_type.borrow();
     let new = New { bytes, large, content_type, terms, lease: request.lease };
-    match ops::put(access, (key, now), new, |before| holds(request, before)) {
+    let target = Target { key, value_type: ValueType::Any, now };
+    match ops::put(access, target, new, |old| holds(request, old.map(EntryRef::version))) {
         Ok(Ok(Stored { version, is_created: true })) => {
             answer.head(201).etag(version.0).number("content-length", 0).end();
         }
@@ -444,7 +451,8 @@ fn delete<C: ShardLocks>(
     now: Now,
     answer: &mut Answer<'_>,
 ) {
-    match ops::delete(access, (key, now), |before| holds(request, before)) {
+    let target = Target { key, value_type: ValueType::Any, now };
+    match ops::delete(access, target, |old| holds(request, old.map(EntryRef::version))) {
         // Preconditions say nothing of what would fail without them (RFC 9110, 13.2.1).
         Ok(Found { version: None, .. }) if request.is_strict => answer.missing(),
         Ok(Found { is_deleted: true, .. }) => answer.head(204).end(),

@@ -9,13 +9,14 @@ use ringhold_types::time::UnixTime;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
+use super::entry::{self, ValueType};
 use super::options::DEADLINE_MAX_MILLIS;
 use super::strings::bulk_of;
 use super::{Call, Done};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::session::queue::Queue;
-use crate::shard::access::{ShardLocks, with_room};
+use crate::shard::access::ShardLocks;
 use crate::shard::watch::Token;
 use crate::shard::{Key, content_types};
 use crate::state::NodeState;
@@ -90,7 +91,7 @@ fn export<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
 
 /// `CLUSTER KEY-IMPORT key expected header value`
 fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let (key, now, node) = (call.key(2), call.now, call.node);
+    let (target, node) = (call.target(2, ValueType::Any), call.node);
     let (expected, value) = (call.args.get(3), call.args.get(5));
     let header = Header::from_bytes(call.args.get(4)).ok().filter(Header::is_valid);
     let Header { kind, client_flags, soft_ms, hard_ms, content_type, .. } =
@@ -98,21 +99,16 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let deadlines = Deadlines { hard: hard_ms.map(UnixTime), soft: soft_ms.map(UnixTime) };
     let content_type = node.content_types.keep_text(&content_type);
     let mut found = Vec::new();
-    call.access.write(key.at.slot, |cell, cells| {
-        let is_expired = deadlines.is_expired(cell.clock(key.at.slot, now));
-        with_room(cells, cell, now, |cell| {
-            cell.update(key, now, |old| {
-                found = Header::bytes_of(old, node);
-                if found != expected {
-                    return Decision::Keep;
-                }
-                if is_expired {
-                    return Decision::Delete;
-                }
-                let (value, content_type) = (Value::Bytes(value), content_type.borrow());
-                Decision::Put(Put { value, kind, deadlines, client_flags, content_type })
-            })
-        })
+    entry::edit(call.access, target, |old, clock| {
+        found = Header::bytes_of(old, node);
+        if found != expected {
+            return Decision::Keep;
+        }
+        if deadlines.is_expired(clock) {
+            return Decision::Delete;
+        }
+        let (value, content_type) = (Value::Bytes(value), content_type.borrow());
+        Decision::Put(Put { value, kind, deadlines, client_flags, content_type })
     })?;
     if found == expected {
         call.reply().integer(1);
@@ -124,13 +120,11 @@ fn import<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 
 /// `CLUSTER KEY-DELETE key expected`
 fn delete<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let (key, expected) = (call.key(2), call.args.get(3));
+    let (target, expected, node) = (call.target(2, ValueType::Any), call.args.get(3), call.node);
     let mut is_same = false;
-    call.access.write(key.at.slot, |cell, _| {
-        cell.update(key, call.now, |old| {
-            is_same = Header::bytes_of(old, call.node) == expected;
-            if is_same { Decision::Delete } else { Decision::Keep }
-        })
+    entry::edit(call.access, target, |old, _| {
+        is_same = Header::bytes_of(old, node) == expected;
+        if is_same { Decision::Delete } else { Decision::Keep }
     })?;
     call.reply().integer(i64::from(is_same));
     Ok(())

@@ -10,28 +10,21 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;
 
-use super::{Call, Done};
+use super::atomic::LockScope;
+use super::entry::{Usage, ValueType};
+use super::{Call, Done, ops};
 use crate::args::Args;
 use crate::error::Failure;
 use crate::shard::access::{ShardLocks, with_room};
 use crate::shard::content_types::OwnContentType;
 use crate::shard::{Key, ShardState};
-use crate::stats::Counter;
 
 /// `DEL key [key …]` and `UNLINK key [key …]`
 pub(super) fn del<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut deleted = 0;
     for idx in 1..call.args.len() {
-        let (key, now) = (call.key(idx), call.now);
-        let mut was_there = false;
-        call.access.write(key.at.slot, |cell, _| {
-            cell.update(key, now, |old| {
-                // An entry whose time is over is deleted too, and was not there.
-                was_there = old.is_some();
-                Decision::Delete
-            })
-        })?;
-        deleted += i64::from(was_there);
+        let found = ops::delete(call.access, call.target(idx, ValueType::Any), |_| true)?;
+        deleted += i64::from(found.version.is_some());
     }
     call.reply().integer(deleted);
     Ok(())
@@ -39,27 +32,21 @@ pub(super) fn del<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 
 /// `EXISTS key [key …]`
 pub(super) fn exists<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    count_present(call, |cell, key, now| matches!(cell.peek(key, now), Lookup::Hit(_)))
+    count_present(call, Usage::Peek)
 }
 
 /// `TOUCH key [key …]`
 pub(super) fn touch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    count_present(call, |cell, key, now| matches!(cell.lookup(key, now), Lookup::Hit(_)))
+    count_present(call, Usage::Touch)
 }
 
-fn count_present<C: ShardLocks>(
-    call: &mut Call<'_, '_, C>,
-    is_there: impl Fn(&ShardState, Key<'_>, Now) -> bool,
-) -> Done {
-    let (mut found, now) = (0, call.now);
-    let asked = call.args.len() - 1;
-    for idx in 1..=asked {
-        let key = call.key(idx);
-        found += u64::from(call.access.read(key.at.slot, |cell| is_there(cell, key, now)));
+fn count_present<C: ShardLocks>(call: &mut Call<'_, '_, C>, usage: Usage) -> Done {
+    let mut count = 0;
+    for idx in 1..call.args.len() {
+        let found = call.read(call.target(idx, ValueType::Any), usage, |_, _, _| ())?;
+        count += i64::from(found.is_some());
     }
-    call.counts.add(Counter::Hits, found);
-    call.counts.add(Counter::Misses, asked as u64 - found);
-    call.reply().integer(i64::try_from(found).unwrap_or(i64::MAX));
+    call.reply().integer(count);
     Ok(())
 }
 
@@ -84,15 +71,15 @@ pub(super) fn kind<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 
 /// `RENAME key newkey`
 pub(super) fn rename<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    call.holding(|call| call.shards_of_keys(CommandId::Rename), |call| move_entry(call, true))?;
+    call.atomically(LockScope::Command(CommandId::Rename), |call| move_entry(call, true))?;
     call.reply().ok();
     Ok(())
 }
 
 /// `RENAMENX key newkey`
 pub(super) fn renamenx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let is_moved = call
-        .holding(|call| call.shards_of_keys(CommandId::Rename), |call| move_entry(call, false))?;
+    let is_moved =
+        call.atomically(LockScope::Command(CommandId::Rename), |call| move_entry(call, false))?;
     call.reply().integer(i64::from(is_moved));
     Ok(())
 }
@@ -104,10 +91,9 @@ pub(super) fn copy<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if call.key(1).bytes == target.bytes && call.session.namespace == database {
         return Err(Failure::text("ERR source and destination objects are the same"));
     }
-    let is_copied = call.holding(
-        |call| call.shards_of_keys(CommandId::Copy),
-        |call| copy_entry(call, target, may_replace),
-    )?;
+    let is_copied = call.atomically(LockScope::Command(CommandId::Copy), |call| {
+        copy_entry(call, target, may_replace)
+    })?;
     call.reply().integer(i64::from(is_copied));
     Ok(())
 }

@@ -1,15 +1,14 @@
 //! Writes of one entry under a condition on its version, for both protocols: what a request of HTTP does to a key, and a command that knows versions does.
 
-use ringhold_store::entry::{Decision, EntryRef, Outcome, UpdateError, Value, ValueRef};
+use ringhold_store::entry::{Decision, EntryRef, KIND_BYTES, Outcome, Put, Value, ValueRef};
 use ringhold_types::entry::{ContentType, Deadlines, Version};
-use ringhold_types::time::{Duration, Now, UnixTime};
+use ringhold_types::time::{Duration, UnixTime};
 
+use super::entry::{self, EntryError, Target};
 use super::options::{DEADLINE_MAX_MILLIS, Lifetime};
-use super::strings::put_as;
 use crate::args::LargeArg;
 use crate::number;
-use crate::shard::Key;
-use crate::shard::access::{Access, ShardLocks, with_room};
+use crate::shard::access::{Access, ShardLocks};
 use crate::shard::content_types::OwnContentType;
 
 /// How long an entry lives that is written.
@@ -23,8 +22,13 @@ pub(super) struct Terms {
 }
 
 impl Terms {
+    /// Returns the options of a write without a stale period.
+    pub(super) const fn of(lifetime: Lifetime, default_ttl: Option<Duration>) -> Self {
+        Self { lifetime, stale_for: None, default_ttl }
+    }
+
     /// The deadlines after a write when the clock of the key's slot says `clock`.
-    fn deadlines(&self, old: Option<&EntryRef<'_>>, clock: UnixTime) -> Deadlines {
+    pub(super) fn deadlines(&self, old: Option<&EntryRef<'_>>, clock: UnixTime) -> Deadlines {
         let deadlines = self.lifetime.deadlines(old, (clock, self.default_ttl));
         match (deadlines.hard, self.stale_for) {
             (Some(soft), Some(stale_for)) => {
@@ -67,24 +71,25 @@ pub(super) struct Stored {
     pub(super) is_created: bool,
 }
 
-/// Stores a value if `holds` says so of the version that is there.
+/// Stores a value if `holds` returns true for the current entry.
 ///
 /// # Errors
 ///
-/// [`UpdateError`]: there is no room for it.
+/// [`EntryError`]: the value does not fit, or the key holds another type.
 pub(super) fn put<C: ShardLocks>(
     access: &mut Access<'_, C>,
-    (key, now): (Key<'_>, Now),
-    new: New<'_>,
-    holds: impl Fn(Option<Version>) -> bool,
-) -> Result<Result<Stored, NotStored>, UpdateError> {
-    let New { bytes, mut large, content_type, mut terms, lease } = new;
-    if let Some(error) = large.as_ref().and_then(|large| large.refusal) {
-        return Err(error);
+    target: Target<'_>,
+    mut new: New<'_>,
+    mut holds: impl FnMut(Option<&EntryRef<'_>>) -> bool,
+) -> Result<Result<Stored, NotStored>, EntryError> {
+    let Target { key, now, .. } = target;
+    if let Some(error) = new.large.as_ref().and_then(|large| large.refusal) {
+        return Err(error.into());
     }
     let mut not_stored = None;
     let outcome = access.write(key.at.slot, |cell, cells| {
-        match lease.map(|number| cell.lease_terms(key, number, now)) {
+        let terms = &mut new.terms;
+        match new.lease.map(|number| cell.lease_terms(key, number, now)) {
             None => {}
             Some(Ok(ttl)) => terms.default_ttl = ttl.or(terms.default_ttl),
             Some(Err(_)) => {
@@ -92,22 +97,20 @@ pub(super) fn put<C: ShardLocks>(
                 return Ok(Outcome::Kept);
             }
         }
-        let clock = cell.clock(key.at.slot, now);
-        if terms.stale_for.is_some() && terms.deadlines(None, clock).soft.is_none() {
+        if terms.stale_for.is_some()
+            && terms.deadlines(None, cell.clock(key.at.slot, now)).soft.is_none()
+        {
             not_stored = Some(NotStored::Endless);
             return Ok(Outcome::Kept);
         }
-        with_room(cells, cell, now, |cell| {
-            let pages = large.as_mut().map(|large| &mut large.writer);
-            cell.update(key, now, |old| {
-                let before = old.as_ref().map(EntryRef::version);
-                if !holds(before) {
-                    not_stored = Some(NotStored::Condition(before));
-                    return Decision::Keep;
-                }
-                let value = pages.map_or(Value::Bytes(bytes), Value::Large);
-                put_as(value, terms.deadlines(old.as_ref(), clock), content_type)
-            })
+        entry::edit_locked(cell, cells, target, &mut new, |new, old, clock| {
+            if !holds(old.as_ref()) {
+                not_stored = Some(NotStored::Condition(old.map(|entry| entry.version())));
+                return Decision::Keep;
+            }
+            let pages = new.large.as_mut().map(|large| &mut large.writer);
+            let value = pages.map_or(Value::Bytes(new.bytes), Value::Large);
+            put_as(value, new.terms.deadlines(old.as_ref(), clock), new.content_type)
         })
     })?;
     Ok(match outcome {
@@ -126,23 +129,21 @@ pub(super) struct Found {
     pub(super) is_deleted: bool,
 }
 
-/// Deletes an entry if `holds` says so of its version.
+/// Deletes an entry if `holds` returns true for it.
 ///
 /// # Errors
 ///
-/// [`UpdateError`]
+/// [`EntryError`]: the key holds another type.
 pub(super) fn delete<C: ShardLocks>(
     access: &mut Access<'_, C>,
-    (key, now): (Key<'_>, Now),
-    holds: impl Fn(Option<Version>) -> bool,
-) -> Result<Found, UpdateError> {
+    target: Target<'_>,
+    holds: impl Fn(Option<&EntryRef<'_>>) -> bool,
+) -> Result<Found, EntryError> {
     let mut found = Found { version: None, is_deleted: false };
-    access.write(key.at.slot, |cell, _| {
-        cell.update(key, now, |old| {
-            let version = old.map(|entry| entry.version());
-            found = Found { version, is_deleted: holds(version) };
-            if found.is_deleted { Decision::Delete } else { Decision::Keep }
-        })
+    entry::edit(access, target, |old, _| {
+        let old = old.as_ref();
+        found = Found { version: old.map(EntryRef::version), is_deleted: holds(old) };
+        if found.is_deleted { Decision::Delete } else { Decision::Keep }
     })?;
     Ok(found)
 }
@@ -167,47 +168,50 @@ pub(super) enum NotAdded {
     Condition(Option<Version>),
 }
 
-/// Adds to a number if `holds` says so of the version that is there; the sum, and its version.
+/// Adds to an integer if `holds` returns true for the current entry. Returns the sum and its
+/// version.
 ///
 /// # Errors
 ///
-/// [`UpdateError`]: there is no room for it.
+/// [`EntryError`]: the value does not fit, or the key holds another type.
 pub(super) fn add<C: ShardLocks>(
     access: &mut Access<'_, C>,
-    (key, now): (Key<'_>, Now),
+    target: Target<'_>,
     addition: Addition,
-    holds: impl Fn(Option<Version>) -> bool,
-) -> Result<Result<(i64, Version), NotAdded>, UpdateError> {
-    let mut text = itoa::Buffer::new();
+    holds: impl Fn(Option<&EntryRef<'_>>) -> bool,
+) -> Result<Result<(i64, Version), NotAdded>, EntryError> {
     let mut sum = Err(NotAdded::NotInteger);
-    let mut content_type = OwnContentType::NONE;
-    let outcome = access.write(key.at.slot, |cell, cells| {
-        let clock = cell.clock(key.at.slot, now);
-        with_room(cells, cell, now, |cell| {
-            cell.update(key, now, |old| {
-                let version = old.as_ref().map(EntryRef::version);
-                sum = if holds(version) {
-                    addition.sum(old.as_ref())
-                } else {
-                    Err(NotAdded::Condition(version))
-                };
-                let Ok(sum) = sum else { return Decision::Keep };
-                let kept = old.as_ref().filter(|_| addition.is_end_kept);
-                let deadlines = kept.map(EntryRef::deadlines);
-                let deadlines =
-                    deadlines.unwrap_or_else(|| addition.terms.deadlines(old.as_ref(), clock));
-                if let Some(old) = &old {
-                    content_type = OwnContentType::of(old.content_type());
-                }
-                put_as(Value::Bytes(text.format(sum).as_bytes()), deadlines, content_type.borrow())
-            })
+    let mut buffers = (itoa::Buffer::new(), OwnContentType::NONE);
+    let outcome = access.write(target.key.at.slot, |cell, cells| {
+        entry::edit_locked(cell, cells, target, &mut buffers, |(text, content_type), old, clock| {
+            let old = old.as_ref();
+            sum = if holds(old) {
+                addition.sum(old)
+            } else {
+                Err(NotAdded::Condition(old.map(EntryRef::version)))
+            };
+            let Ok(sum) = sum else { return Decision::Keep };
+            let kept = old.filter(|_| addition.is_end_kept).map(EntryRef::deadlines);
+            let deadlines = kept.unwrap_or_else(|| addition.terms.deadlines(old, clock));
+            if let Some(old) = old {
+                *content_type = OwnContentType::of(old.content_type());
+            }
+            put_as(Value::Bytes(text.format(sum).as_bytes()), deadlines, content_type.borrow())
         })
-    });
-    let outcome = outcome?;
+    })?;
     Ok(sum.map(|sum| match outcome {
         Outcome::Put { version, .. } => (sum, version),
         Outcome::Kept | Outcome::Touched | Outcome::Deleted => unreachable!("a sum is stored"),
     }))
+}
+
+/// Returns the decision to store a string.
+pub(super) fn put_as<'v>(
+    value: Value<'v>,
+    deadlines: Deadlines,
+    content_type: ContentType<'v>,
+) -> Decision<'v> {
+    Decision::Put(Put { value, kind: KIND_BYTES, deadlines, client_flags: 0, content_type })
 }
 
 impl Addition {

@@ -3,7 +3,6 @@
 //! A value that becomes long is written into pages piece by piece; it is never put together in one buffer. What is added to
 //! one may have been received into pages itself ([`incoming`](crate::session::large_value)): then these become the new value's, and the
 //! rest of it is written around what they hold.
-#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
 use std::sync::Arc;
 
@@ -11,9 +10,11 @@ use ringhold_store::entry::{Lookup, Outcome, UpdateError, Value, ValueRef};
 use ringhold_store::large::{Coming, Large, LargeWriter};
 use ringhold_types::entry::{ContentType, Deadlines, Version};
 use ringhold_types::time::{Duration, Now};
+use ringhold_wire::resp::encode::Encoder;
 
+use super::entry::{EntryError, Usage, ValueType};
+use super::ops::put_as;
 use super::options::Lifetime;
-use super::strings::put_as;
 use super::{Call, Done};
 use crate::args::LargeArg;
 use crate::error::Failure;
@@ -21,47 +22,37 @@ use crate::number;
 use crate::shard::access::{Access, ShardLocks, with_room};
 use crate::shard::content_types::OwnContentType;
 use crate::shard::{Key, ShardState};
-use crate::stats::Counter;
 
 /// Up to this length, in bytes, a new value is put together in a buffer.
 const BUFFERED_LEN_MAX: usize = 16 * 1024;
 
 /// `STRLEN key`
 pub(super) fn strlen<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let (key, now) = (call.key(1), call.now);
-    let len = call.access.read(key.at.slot, |cell| match cell.peek(key, now) {
-        Lookup::Hit(entry) => Some(entry.value().len()),
-        Lookup::Miss | Lookup::Expired => None,
-    });
-    call.counts.add(if len.is_some() { Counter::Hits } else { Counter::Misses }, 1);
+    let target = call.target(1, ValueType::String);
+    let len = call.read(target, Usage::Peek, |entry, _, _| entry.value().len())?;
     call.reply().integer(i64::try_from(len.unwrap_or(0)).unwrap_or(i64::MAX));
     Ok(())
 }
 
 /// `GETRANGE key start end`: both ends belong to it, negative ones count from the end.
 pub(super) fn getrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let (key, now, protocol) = (call.key(1), call.now, call.session.protocol);
+    let (target, protocol) = (call.target(1, ValueType::String), call.session.protocol);
     let (start, end) = (call.integer(2)?, call.integer(3)?);
-    let out = &mut *call.out;
-    let is_hit = call.access.read(key.at.slot, |cell| {
-        let value = match cell.lookup(key, now) {
-            Lookup::Hit(entry) => Some(entry.value()),
-            Lookup::Miss | Lookup::Expired => None,
-        };
-        let range = value.map_or(0..0, |value| range(value.len(), start, end));
-        let mut encoder = ringhold_wire::resp::encode::Encoder::new(&mut out.bytes, protocol);
-        match value {
-            Some(ValueRef::Bytes(bytes)) => encoder.bulk(&bytes[range]),
-            Some(ValueRef::Large(large)) => {
+    let found = call.read(target, Usage::Touch, |entry, _, out| {
+        let range = range(entry.value().len(), start, end);
+        let mut encoder = Encoder::new(&mut out.bytes, protocol);
+        match entry.value() {
+            ValueRef::Bytes(bytes) => encoder.bulk(&bytes[range]),
+            ValueRef::Large(large) => {
                 encoder.bulk_head(range.len());
                 out.insert(large, range.start, range.len());
                 out.bytes.extend_from_slice(b"\r\n");
             }
-            None => encoder.bulk(b""),
         }
-        value.is_some()
-    });
-    call.counts.add(if is_hit { Counter::Hits } else { Counter::Misses }, 1);
+    })?;
+    if found.is_none() {
+        call.reply().bulk(b"");
+    }
     Ok(())
 }
 
@@ -150,11 +141,15 @@ impl<'a> Part<'a> {
 
 /// What argument `idx` adds to a value.
 fn added<'a, C: ShardLocks>(call: &Call<'a, '_, C>, idx: usize) -> Result<Part<'a>, Failure> {
-    Part::sent(call.args.get(idx), call.large.first()).map_err(failure_of)
+    Part::sent(call.args.get(idx), call.large.first()).map_err(|error| failure_of(error.into()))
 }
 
-fn failure_of(error: UpdateError) -> Failure {
-    if matches!(error, UpdateError::TooLarge { .. }) { TOO_LONG } else { error.into() }
+fn failure_of(error: EntryError) -> Failure {
+    if matches!(error, EntryError::Store(UpdateError::TooLarge { .. })) {
+        TOO_LONG
+    } else {
+        error.into()
+    }
 }
 
 /// A copy of, or a hold on, the value that is being replaced.
@@ -212,7 +207,7 @@ fn compose<'p, C: ShardLocks>(
 ///
 /// # Errors
 ///
-/// [`UpdateError`]; what was there stays.
+/// [`EntryError`]; what was there stays.
 pub(super) fn rewrite<'p, C: ShardLocks>(
     access: &mut Access<'_, C>,
     key: Key<'_>,
@@ -222,14 +217,18 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
         Option<&mut Option<LargeWriter>>,
         impl FnMut(usize, Option<Version>) -> Option<Vec<Part<'p>>>,
     ),
-) -> Result<Outcome, UpdateError> {
-    let mut copied = 0;
+) -> Result<Outcome, EntryError> {
+    let (mut copied, mut is_wrong_type) = (0, false);
     let outcome = access.write(key.at.slot, |cell, cells| {
         let clock = cell.clock(key.at.slot, now);
         with_room(cells, cell, now, |cell| {
             let mut version = None;
             let mut content_type = OwnContentType::NONE;
             let (old, deadlines) = match cell.peek(key, now) {
+                Lookup::Hit(entry) if !ValueType::String.accepts(&entry) => {
+                    is_wrong_type = true;
+                    return Ok(Outcome::Kept);
+                }
                 Lookup::Hit(entry) => {
                     version = Some(entry.version());
                     content_type = OwnContentType::of(entry.content_type());
@@ -263,7 +262,7 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
         })
     });
     access.copied(copied);
-    outcome
+    if is_wrong_type { Err(EntryError::WrongType) } else { Ok(outcome?) }
 }
 
 fn write_parts(

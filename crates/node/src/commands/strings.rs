@@ -1,10 +1,6 @@
 //! The string commands that read and write whole values.
-#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
-use ringhold_store::entry::{
-    Decision, EntryRef, KIND_BYTES, Lookup, Outcome, Put, Value, ValueRef,
-};
-use ringhold_store::large::LargeWriter;
+use ringhold_store::entry::{Decision, EntryRef, Lookup, Value, ValueRef};
 use ringhold_store::shard::Probe;
 use ringhold_types::entry::{ContentType, Deadlines};
 use ringhold_types::time::{Now, UnixTime};
@@ -12,9 +8,12 @@ use ringhold_wire::resp::Protocol;
 use ringhold_wire::resp::encode::Encoder;
 use ringhold_wire::resp::table::CommandId;
 
+use super::atomic::LockScope;
+use super::entry::{self, ValueType};
+use super::ops::{self, New, Terms, put_as};
 use super::options::{Base, ExpiryOption, Lifetime, Unit};
 use super::{Call, Done};
-use crate::args::LargeArg;
+use crate::args::{Args, LargeArg};
 use crate::error::Failure;
 use crate::output::Output;
 use crate::shard::access::{ShardLocks, with_room};
@@ -58,12 +57,14 @@ pub(super) fn bulk_of(entry: &EntryRef<'_>, out: &mut Output, protocol: Protocol
     }
 }
 
-/// Answers a `GET` with what was looked up; whether there was a value. `None`, and nothing appended, when the entry's time is
-/// over: that has to be made a change first.
+/// Appends the reply to a `GET` on the fast path and returns whether it was a hit.
+///
+/// Returns `None` and appends nothing if the handler has to run instead: an expired entry must be
+/// deleted through the log first, and a value of another type is an error.
 #[must_use]
 pub(crate) fn answer_get(lookup: Lookup<'_>, protocol: Protocol, out: &mut Output) -> Option<bool> {
     match lookup {
-        Lookup::Hit(entry) => {
+        Lookup::Hit(entry) if ValueType::String.accepts(&entry) => {
             bulk_of(&entry, out, protocol);
             Some(true)
         }
@@ -71,37 +72,54 @@ pub(crate) fn answer_get(lookup: Lookup<'_>, protocol: Protocol, out: &mut Outpu
             Encoder::new(&mut out.bytes, protocol).null();
             Some(false)
         }
-        Lookup::Expired => None,
+        Lookup::Hit(_) | Lookup::Expired => None,
     }
 }
 
-/// Appends the value of `key`, or null.
-fn read<C: ShardLocks>(call: &mut Call<'_, '_, C>, key: Key<'_>) {
+/// Appends the string value of `key`, or null.
+fn read<C: ShardLocks>(call: &mut Call<'_, '_, C>, key: Key<'_>) -> Done {
     let protocol = call.session.protocol;
-    read_as(call, key, |_, lookup, out| answer_get(lookup, protocol, out));
+    read_as(call, key, |_, entry, out| {
+        bulk_of(entry, out, protocol);
+        true
+    })
 }
 
-/// Appends what `answer` makes of what `key` has in its cell, and counts whether that was a value. `None`, and nothing appended: the entry's time is over;
-/// then it is null.
+/// Lets `reply` append the reply for the string at `key`, and counts a hit or a miss. Appends null
+/// instead if the key is missing or `reply` returns false. Deletes the entry if it has expired.
+///
+/// # Errors
+///
+/// [`Failure::WRONG_TYPE`] if the key holds another type. Nothing is appended.
 #[inline]
 pub(super) fn read_as<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     key: Key<'_>,
-    answer: impl FnOnce(&ShardState, Lookup<'_>, &mut Output) -> Option<bool>,
-) {
+    reply: impl FnOnce(&ShardState, &EntryRef<'_>, &mut Output) -> bool,
+) -> Done {
     let now = call.now;
     let out = &mut *call.out;
     let is_quiet = call.session.is_no_touch;
     let found = call.access.read(key.at.slot, |cell| {
-        let lookup = if is_quiet { cell.peek(key, now) } else { cell.lookup(key, now) };
-        answer(cell, lookup, out)
-    });
+        match if is_quiet { cell.peek(key, now) } else { cell.lookup(key, now) } {
+            Lookup::Hit(entry) if ValueType::String.accepts(&entry) => {
+                Ok(Some(reply(cell, &entry, out)))
+            }
+            Lookup::Hit(_) => Err(Failure::WRONG_TYPE),
+            Lookup::Miss => Ok(Some(false)),
+            Lookup::Expired => Ok(None),
+        }
+    })?;
     if found.is_none() {
         call.access.write(key.at.slot, |cell, _| cell.reap(key, now));
+    }
+    if found == Some(true) {
+        call.counts.add(Counter::Hits, 1);
+    } else {
+        call.counts.add(Counter::Misses, 1);
         call.reply().null();
     }
-    let counter = if found == Some(true) { Counter::Hits } else { Counter::Misses };
-    call.counts.add(counter, 1);
+    Ok(())
 }
 
 /// `SET key value`, nothing else, of a client in no transaction; the cell is the key's.
@@ -120,7 +138,7 @@ pub(crate) fn set_plain<C: ShardLocks>(
         let clock = cell.clock(key.at.slot, now);
         let deadlines = Lifetime::Default.deadlines(None, (clock, default_ttl));
         let written = with_room(cells, cell, now, |cell| {
-            cell.update(key, now, |_| put(Value::Bytes(value), deadlines))
+            cell.update(key, now, |_| put_as(Value::Bytes(value), deadlines, ContentType::NONE))
         });
         if let Err(error) = written {
             let Failure(text) = error.into();
@@ -136,8 +154,7 @@ pub(crate) fn set_plain<C: ShardLocks>(
 /// `GET key`
 pub(super) fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let key = call.key(1);
-    read(call, key);
-    Ok(())
+    read(call, key)
 }
 
 /// `MGET key [key …]`
@@ -148,7 +165,10 @@ pub(super) fn mget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut copied_len = 0;
     for idx in 1..=count {
         let (key, inserts) = (call.key(idx), call.out.inserts.len());
-        read(call, key);
+        // As in Redis, a value of another type reads as null.
+        if read(call, key).is_err() {
+            call.reply().null();
+        }
         // The last value is not counted yet: one may be longer than the limit.
         call.check_reply_with(start, copied_len)?;
         copied_len += call.copied_len(inserts);
@@ -241,49 +261,40 @@ fn store<C: ShardLocks>(
     value_idx: usize,
     options: SetOptions,
 ) -> Result<bool, Failure> {
-    let key = call.key(1);
-    let (now, protocol, args) = (call.now, call.session.protocol, call.args);
-    let default_ttl = call.node.namespaces.default_ttl(key.namespace);
+    let reads_value = options.is_old_wanted || matches!(options.condition, Condition::IfEqual(_));
+    let target = call.target(1, if reads_value { ValueType::String } else { ValueType::Any });
+    let (protocol, args) = (call.session.protocol, call.args);
+    let default_ttl = call.node.namespaces.default_ttl(target.key.namespace);
     check_received(call)?;
-    let mut large = large_value(call.large, value_idx);
+    let new = new_value(args, call.large, value_idx, Terms::of(options.lifetime, default_ttl));
     let out = &mut *call.out;
     let mark = (out.bytes.len(), out.inserts.len());
     let mut hits = None;
-    let outcome = call.access.write(key.at.slot, |cell, cells| {
-        let clock = cell.clock(key.at.slot, now);
-        with_room(cells, cell, now, |cell| {
+    let stored = ops::put(call.access, target, new, |old| {
+        if options.is_old_wanted {
+            // An attempt before an eviction may have appended the old value already.
             out.truncate(mark.0, mark.1);
-            let large = large.as_deref_mut();
-            cell.update(key, now, |old| {
-                if options.is_old_wanted {
-                    hits = Some(old.is_some());
-                    match &old {
-                        Some(entry) => bulk_of(entry, out, protocol),
-                        None => Encoder::new(&mut out.bytes, protocol).null(),
-                    }
-                }
-                let holds = match options.condition {
-                    Condition::Always => true,
-                    Condition::IfAbsent => old.is_none(),
-                    Condition::IfPresent => old.is_some(),
-                    Condition::IfEqual(idx) => {
-                        old.as_ref().is_some_and(|entry| equals(entry.value(), args.get(idx)))
-                    }
-                };
-                if !holds {
-                    return Decision::Keep;
-                }
-                let value = large.map_or_else(|| Value::Bytes(args.get(value_idx)), Value::Large);
-                put(value, options.lifetime.deadlines(old.as_ref(), (clock, default_ttl)))
-            })
-        })
+            hits = Some(old.is_some());
+            match old {
+                Some(entry) => bulk_of(entry, out, protocol),
+                None => Encoder::new(&mut out.bytes, protocol).null(),
+            }
+        }
+        match options.condition {
+            Condition::Always => true,
+            Condition::IfAbsent => old.is_none(),
+            Condition::IfPresent => old.is_some(),
+            Condition::IfEqual(idx) => {
+                old.is_some_and(|entry| equals(entry.value(), args.get(idx)))
+            }
+        }
     })?;
     match hits {
         Some(true) => call.counts.add(Counter::Hits, 1),
         Some(false) => call.counts.add(Counter::Misses, 1),
         None => {}
     }
-    Ok(matches!(outcome, Outcome::Put { .. }))
+    Ok(stored.is_ok())
 }
 
 /// Fails when there was no room for an argument that came as a large value.
@@ -291,11 +302,12 @@ fn check_received<C: ShardLocks>(call: &Call<'_, '_, C>) -> Done {
     call.large.iter().find_map(|large| large.refusal).map_or(Ok(()), |error| Err(error.into()))
 }
 
-/// The pages that argument `idx` was received into, if it was.
-fn large_value(large: &mut [LargeArg], idx: usize) -> Option<&mut Option<LargeWriter>> {
-    // They are in the order of the arguments.
-    let at = large.binary_search_by_key(&idx, |large| large.idx).ok()?;
-    large.get_mut(at).map(|large| &mut large.writer).filter(|writer| writer.is_some())
+/// Returns argument `idx` as a value to store, whether it was buffered or streamed into pages.
+fn new_value<'a>(args: Args<'a>, large: &'a mut [LargeArg], idx: usize, terms: Terms) -> New<'a> {
+    // Streamed arguments are sorted by index.
+    let at = large.binary_search_by_key(&idx, |large| large.idx).ok();
+    let large = at.and_then(|at| large.get_mut(at)).filter(|large| large.writer.is_some());
+    New { bytes: args.get(idx), large, content_type: ContentType::NONE, terms, lease: None }
 }
 
 /// Whether a stored value has these bytes.
@@ -314,25 +326,11 @@ fn equals(value: ValueRef<'_>, bytes: &[u8]) -> bool {
     }
 }
 
-/// Plain bytes as the content of an entry.
-pub(super) fn put(value: Value<'_>, deadlines: Deadlines) -> Decision<'_> {
-    put_as(value, deadlines, ContentType::NONE)
-}
-
-/// The same, of a content type: that of what is changed in place.
-pub(super) fn put_as<'v>(
-    value: Value<'v>,
-    deadlines: Deadlines,
-    content_type: ContentType<'v>,
-) -> Decision<'v> {
-    Decision::Put(Put { value, kind: KIND_BYTES, deadlines, client_flags: 0, content_type })
-}
-
 /// `MSET key value [key value …]`: seen by others at once.
 pub(super) fn mset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     check_pairs(call, "mset")?;
     check_received(call)?;
-    call.holding(|call| call.shards_of_keys(CommandId::MSet), put_pairs)?;
+    call.atomically(LockScope::Command(CommandId::MSet), put_pairs)?;
     call.reply().ok();
     Ok(())
 }
@@ -341,17 +339,14 @@ pub(super) fn mset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 pub(super) fn msetnx<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     check_pairs(call, "msetnx")?;
     check_received(call)?;
-    let is_done = call.holding(
-        |call| call.shards_of_keys(CommandId::MSetNx),
-        |call| {
-            let now = call.now;
-            let exists = (1..call.args.len()).step_by(2).any(|idx| {
-                let key = call.key(idx);
-                call.access.read(key.at.slot, |cell| matches!(cell.peek(key, now), Lookup::Hit(_)))
-            });
-            if exists { Ok(false) } else { put_pairs(call).map(|()| true) }
-        },
-    )?;
+    let is_done = call.atomically(LockScope::Command(CommandId::MSetNx), |call| {
+        let now = call.now;
+        let exists = (1..call.args.len()).step_by(2).any(|idx| {
+            let key = call.key(idx);
+            call.access.read(key.at.slot, |cell| matches!(cell.peek(key, now), Lookup::Hit(_)))
+        });
+        if exists { Ok(false) } else { put_pairs(call).map(|()| true) }
+    })?;
     call.reply().integer(i64::from(is_done));
     Ok(())
 }
@@ -365,22 +360,13 @@ fn check_pairs<C: ShardLocks>(call: &Call<'_, '_, C>, name: &str) -> Done {
 
 /// Writes all pairs. One that finds no room ends it: what was written until then stays, and the answer says so.
 fn put_pairs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let now = call.now;
     let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
+    let terms = Terms::of(Lifetime::Default, default_ttl);
     let pairs = (call.args.len() - 1) / 2;
     for pair in 0..pairs {
-        let (key, value) = (call.key(1 + 2 * pair), call.args.get(2 + 2 * pair));
-        let mut large = large_value(call.large, 2 + 2 * pair);
-        let written = call.access.write(key.at.slot, |cell, cells| {
-            let clock = cell.clock(key.at.slot, now);
-            with_room(cells, cell, now, |cell| {
-                let large = large.as_deref_mut();
-                cell.update(key, now, |_| {
-                    let value = large.map_or(Value::Bytes(value), Value::Large);
-                    put(value, Lifetime::Default.deadlines(None, (clock, default_ttl)))
-                })
-            })
-        });
+        let target = call.target(1 + 2 * pair, ValueType::Any);
+        let new = new_value(call.args, call.large, 2 + 2 * pair, terms);
+        let written = ops::put(call.access, target, new, |_| true);
         if let Err(error) = written {
             let Failure(why) = Failure::from(error);
             return Err(if pair == 0 {
@@ -441,28 +427,23 @@ fn take<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     mut decide: impl FnMut(&EntryRef<'_>, UnixTime) -> Decision<'static>,
 ) -> Done {
-    let (key, now, protocol) = (call.key(1), call.now, call.session.protocol);
+    let (target, protocol) = (call.target(1, ValueType::String), call.session.protocol);
     let (out, counts) = (&mut *call.out, &mut *call.counts);
     let mark = (out.bytes.len(), out.inserts.len());
     let mut is_hit = false;
-    call.access.write(key.at.slot, |cell, cells| {
-        let clock = cell.clock(key.at.slot, now);
-        with_room(cells, cell, now, |cell| {
-            out.truncate(mark.0, mark.1);
-            cell.update(key, now, |old| {
-                is_hit = old.is_some();
-                match old {
-                    Some(entry) => {
-                        bulk_of(&entry, out, protocol);
-                        decide(&entry, clock)
-                    }
-                    None => {
-                        Encoder::new(&mut out.bytes, protocol).null();
-                        Decision::Keep
-                    }
-                }
-            })
-        })
+    entry::edit(call.access, target, |old, clock| {
+        out.truncate(mark.0, mark.1);
+        is_hit = old.is_some();
+        match old {
+            Some(entry) => {
+                bulk_of(&entry, out, protocol);
+                decide(&entry, clock)
+            }
+            None => {
+                Encoder::new(&mut out.bytes, protocol).null();
+                Decision::Keep
+            }
+        }
     })?;
     counts.add(if is_hit { Counter::Hits } else { Counter::Misses }, 1);
     Ok(())
@@ -470,13 +451,10 @@ fn take<C: ShardLocks>(
 
 /// `DELIFEQ key value`, as in Valkey 9.
 pub(super) fn delifeq<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    let (key, now, expected) = (call.key(1), call.now, call.args.get(2));
-    let outcome = call.access.write(key.at.slot, |cell, _| {
-        cell.update(key, now, |old| match old {
-            Some(entry) if equals(entry.value(), expected) => Decision::Delete,
-            Some(_) | None => Decision::Keep,
-        })
+    let (target, expected) = (call.target(1, ValueType::String), call.args.get(2));
+    let found = ops::delete(call.access, target, |old| {
+        old.is_some_and(|entry| equals(entry.value(), expected))
     })?;
-    call.reply().integer(i64::from(outcome == Outcome::Deleted));
+    call.reply().integer(i64::from(found.is_deleted));
     Ok(())
 }

@@ -3,8 +3,9 @@
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
 use ringhold_types::time::Now;
-use ringhold_wire::resp::table::{CommandId, Traits};
+use ringhold_wire::resp::table::CommandId;
 
+use super::atomic::LockScope;
 use super::{Call, Done, internal, run};
 use crate::error::Failure;
 use crate::limits::{REPLIES_TOO_LONG, REPLY_LEN_MAX};
@@ -121,7 +122,7 @@ pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         forget_watched(call.session, call.access);
         return Err(Failure::text("EXECABORT Transaction discarded because of previous errors."));
     }
-    let is_done = call.holding(|call| shards_of(&queue, call), |call| execute(&queue, call));
+    let is_done = call.atomically(LockScope::Transaction(&queue), |call| execute(&queue, call));
     if is_done {
         return Ok(());
     }
@@ -135,25 +136,6 @@ pub(super) fn abort<C: ShardLocks>(call: &mut Call<'_, '_, C>, Failure(why): &Fa
     forget_watched(call.session, call.access);
     let why = why.strip_prefix("ERR ").unwrap_or(why);
     Failure::owned(format!("EXECABORT Transaction discarded because of: {why}"))
-}
-
-/// The shards of all keys of a transaction, the watched ones included; all shards when a command walks over them.
-fn shards_of<C: ShardLocks>(queue: &Queue, call: &Call<'_, '_, C>) -> Vec<usize> {
-    let cells = call.access.cells();
-    let mut shards: Vec<usize> =
-        call.session.watched.values().map(|watched| cells.shard_of(watched.at.slot)).collect();
-    for (id, args) in queue.iter() {
-        if id.command().traits.has(Traits::LOCKS_ALL_SHARDS) {
-            return (0..cells.count()).collect();
-        }
-        let keys = args.keys(id.resolve(args.get(1)));
-        shards.extend(keys.map(|key| cells.shard_of(call.node.hash_seed.key(key).slot)));
-    }
-    if shards.is_empty() {
-        // Something is held in any case, so that all of it is one step.
-        shards.push(0);
-    }
-    shards
 }
 
 /// Executes the queue while its shards are held; false, and nothing done, when a watched key was changed.

@@ -3,11 +3,12 @@
 //! Versions are the store's, the same that `ETag` tells over HTTP: they grow with every write, not by one, and none can be chosen (`ABS`, `EXSETVER`). Of our own
 //! are `WITHTTL`, `STALEFOR`, and `KEEPTTL` beside a time in `EXINCRBY`.
 
-use ringhold_store::entry::{EntryRef, Lookup};
+use ringhold_store::entry::EntryRef;
 use ringhold_types::entry::{ContentType, Version};
 use ringhold_types::time::Duration;
 use ringhold_wire::resp::encode::Encoder;
 
+use super::entry::ValueType;
 use super::ops::{self, Addition, New, NotAdded, NotStored, Terms};
 use super::options::{ExpiryOption, Lifetime};
 use super::strings::{bulk_of, read_as};
@@ -36,30 +37,25 @@ pub(super) fn exget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         let text = || node.content_types.text(entry.content_type());
         entry.value().is_empty() && has_type && *text() == *ABSENT.as_bytes()
     };
-    read_as(call, key, |cell, lookup, out| match lookup {
-        Lookup::Hit(entry) if !is_absence(&entry) => {
-            Encoder::new(&mut out.bytes, protocol).array(if is_ttl_wanted { 3 } else { 2 });
-            bulk_of(&entry, out, protocol);
-            let mut reply = Encoder::new(&mut out.bytes, protocol);
-            reply.integer(signed(entry.version().0));
-            let deadlines = entry.deadlines();
-            match deadlines.soft.or(deadlines.hard) {
-                _ if !is_ttl_wanted => {}
-                Some(end) => {
-                    let clock = cell.clock(key.at.slot, now);
-                    reply.integer(signed(end.as_millis()) - signed(clock.as_millis()));
-                }
-                None => reply.null(),
+    read_as(call, key, |cell, entry, out| {
+        if is_absence(entry) {
+            return false;
+        }
+        Encoder::new(&mut out.bytes, protocol).array(if is_ttl_wanted { 3 } else { 2 });
+        bulk_of(entry, out, protocol);
+        let mut reply = Encoder::new(&mut out.bytes, protocol);
+        reply.integer(signed(entry.version().0));
+        let deadlines = entry.deadlines();
+        match deadlines.soft.or(deadlines.hard) {
+            _ if !is_ttl_wanted => {}
+            Some(end) => {
+                let clock = cell.clock(key.at.slot, now);
+                reply.integer(signed(end.as_millis()) - signed(clock.as_millis()));
             }
-            Some(true)
+            None => reply.null(),
         }
-        Lookup::Hit(_) | Lookup::Miss => {
-            Encoder::new(&mut out.bytes, protocol).null();
-            Some(false)
-        }
-        Lookup::Expired => None,
-    });
-    Ok(())
+        true
+    })
 }
 
 /// When a write is done.
@@ -72,7 +68,8 @@ struct Condition {
 }
 
 impl Condition {
-    fn holds(self, before: Option<Version>) -> bool {
+    fn holds(self, old: Option<&EntryRef<'_>>) -> bool {
+        let before = old.map(EntryRef::version);
         self.is_there.is_none_or(|is_there| before.is_some() == is_there)
             && before.is_none_or(|before| self.version.is_none_or(|version| before == version))
     }
@@ -157,7 +154,7 @@ pub(super) fn exset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     }
     let otherwise = if is_end_kept { Lifetime::Keep } else { Lifetime::Default };
     let terms = options.terms(call, otherwise, "exset")?;
-    let (key, now) = (call.key(1), call.now);
+    let target = call.target(1, ValueType::String);
     let new = New {
         bytes: call.args.get(2),
         large: call.large.first_mut(),
@@ -165,7 +162,7 @@ pub(super) fn exset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         terms,
         lease: None,
     };
-    match ops::put(call.access, (key, now), new, |before| condition.holds(before))? {
+    match ops::put(call.access, target, new, |old| condition.holds(old))? {
         Ok(stored) if options.is_version_wanted => call.reply().integer(signed(stored.version.0)),
         Ok(_) => call.reply().ok(),
         Err(NotStored::Condition(before)) => return condition.refuse(before, call),
@@ -177,8 +174,9 @@ pub(super) fn exset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 /// `EXCAD key version`: 1 when the key was deleted, 0 when it has another version, -1 when it is not there.
 pub(super) fn excad<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let version = call.version(2)?;
-    let (key, now) = (call.key(1), call.now);
-    let found = ops::delete(call.access, (key, now), |before| before == Some(version))?;
+    let target = call.target(1, ValueType::String);
+    let found =
+        ops::delete(call.access, target, |old| old.map(EntryRef::version) == Some(version))?;
     let is_there = found.version.is_some();
     call.reply().integer(if is_there { i64::from(found.is_deleted) } else { -1 });
     Ok(())
@@ -195,8 +193,8 @@ pub(super) fn exincrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     }
     let terms = options.terms(call, Lifetime::Default, "exincrby")?;
     let addition = Addition { by, first: Some(options.first.unwrap_or(by)), terms, is_end_kept };
-    let (key, now) = (call.key(1), call.now);
-    match ops::add(call.access, (key, now), addition, |before| condition.holds(before))? {
+    let target = call.target(1, ValueType::String);
+    match ops::add(call.access, target, addition, |old| condition.holds(old))? {
         Ok((sum, Version(version))) => {
             let mut reply = call.reply();
             if options.is_version_wanted {

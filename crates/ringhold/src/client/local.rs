@@ -9,7 +9,7 @@ use ringhold_node::session::Session;
 use ringhold_node::shard::Key;
 use ringhold_node::shard::access::ShardLocks as _;
 use ringhold_node::stats::Counter;
-use ringhold_store::entry::{Lookup, ValueRef};
+use ringhold_store::entry::{KIND_BYTES, Lookup, ValueRef};
 use ringhold_types::entry::ContentType;
 use ringhold_types::id::{Member, NamespaceId};
 use ringhold_types::limits::KEY_LEN_MAX;
@@ -43,10 +43,14 @@ pub(super) fn tell(local: &Local, key: &[u8]) -> Option<Option<Bytes>> {
     let now = local.now();
     let cell = shards.read(shards.shard_of(at.slot));
     let value = match cell.tell(key, now)? {
-        Lookup::Hit(entry) if entry.content_type() == ContentType::NONE => match entry.value() {
-            ValueRef::Bytes(bytes) => Some(Bytes::copy_from_slice(bytes)),
-            ValueRef::Large(_) => return None,
-        },
+        Lookup::Hit(entry)
+            if entry.kind() == KIND_BYTES && entry.content_type() == ContentType::NONE =>
+        {
+            match entry.value() {
+                ValueRef::Bytes(bytes) => Some(Bytes::copy_from_slice(bytes)),
+                ValueRef::Large(_) => return None,
+            }
+        }
         Lookup::Miss => None,
         Lookup::Hit(_) | Lookup::Expired => return None,
     };

@@ -14,7 +14,7 @@ use ringhold_node::membership::handshake::Secret;
 use ringhold_types::time::Instant;
 
 use super::ClusterError;
-use crate::random::{random_bytes, random_u128};
+use crate::random::random_u128;
 use crate::settings::{Alone, Duty, ListenAddress, Settings};
 use join::Found;
 use listener::Doorkeeper;

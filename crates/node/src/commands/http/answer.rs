@@ -8,6 +8,7 @@ use ringhold_wire::http::decode::{Method, Refusal, Request};
 use ringhold_wire::http::encode::{Head, problem};
 
 use super::too_large;
+use crate::commands::entry::EntryError;
 use crate::limits::HOT_KEY_MARKER;
 use crate::output::Output;
 use crate::session::Disposition;
@@ -134,7 +135,14 @@ impl<'a> Answer<'a> {
         self.problem(&Refusal { status, code, detail, used: Some(0), ..too_large() });
     }
 
-    pub(super) fn failed(&mut self, error: UpdateError) {
+    pub(super) fn failed(&mut self, error: impl Into<EntryError>) {
+        let EntryError::Store(error) = error.into() else {
+            return self.simple_problem(
+                409,
+                "wrong-type",
+                "the key holds a value that is not a string",
+            );
+        };
         match error {
             UpdateError::Full { retry: true } | UpdateError::NeedRoom { .. } => {
                 self.simple_problem(

@@ -8,6 +8,7 @@ use ringhold_types::time::{Duration, Now};
 use ringhold_wire::http::decode::Request;
 
 use super::answer::Answer;
+use crate::commands::entry::{EntryError, ValueType};
 use crate::shard::access::{Access, ShardLocks};
 use crate::shard::fill_leases::{Claim, Grant};
 use crate::shard::{Key, ShardState};
@@ -74,6 +75,10 @@ fn answer_with(
     fresh: Option<Duration>,
 ) -> bool {
     let Lookup::Hit(entry) = cell.lookup(key, now) else { return false };
+    if !ValueType::String.accepts(&entry) {
+        answer.failed(EntryError::WrongType);
+        return true;
+    }
     let clock = cell.clock(key.at.slot, now);
     let deadlines = entry.deadlines();
     let is_due = |for_so_long: Duration| match deadlines.soft {

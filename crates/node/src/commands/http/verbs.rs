@@ -1,17 +1,18 @@
 //! What `POST` does to a key: counters, times to live, appending.
 
-use ringhold_store::entry::{Decision, Outcome, UpdateError};
+use ringhold_store::entry::{Decision, EntryRef, Outcome, UpdateError};
 use ringhold_types::entry::{Deadlines, Version};
 use ringhold_types::time::Now;
 use ringhold_wire::http::decode::{Method, Request};
 
+use super::super::entry::{self, EntryError, Target, ValueType};
 use super::super::ops::{self, Addition, NotAdded};
 use super::super::ranges::{Part, rewrite};
 use super::answer::{Answer, wide};
 use super::{holds, terms_of};
 use crate::args::LargeArg;
 use crate::shard::Key;
-use crate::shard::access::{Access, ShardLocks, with_room};
+use crate::shard::access::{Access, ShardLocks};
 
 /// `:incr`: a missing counter begins at `initial=` and gets `ttl=`; one that is there keeps its time to live.
 pub(super) fn incr<C: ShardLocks>(
@@ -25,7 +26,8 @@ pub(super) fn incr<C: ShardLocks>(
     let terms = terms_of(request, answer.node.namespaces.default_ttl(key.namespace));
     let first = request.initial.checked_add(by);
     let addition = Addition { by, first, terms, is_end_kept: true };
-    match ops::add(access, (key, now), addition, |before| holds(request, before)) {
+    let target = Target { key, value_type: ValueType::String, now };
+    match ops::add(access, target, addition, |old| holds(request, old.map(EntryRef::version))) {
         Ok(Ok((sum, Version(version)))) => {
             let mut text = itoa::Buffer::new();
             let body = text.format(sum).as_bytes();
@@ -54,16 +56,11 @@ pub(super) fn touch<C: ShardLocks>(
     answer: &mut Answer<'_>,
 ) {
     let mut before = None;
-    let outcome = access.write(key.at.slot, |cell, cells| {
-        let deadlines =
-            Deadlines { hard: cell.end_after(request.ttl, key.at.slot, now), soft: None };
-        with_room(cells, cell, now, |cell| {
-            cell.update(key, now, |old| {
-                before = old.map(|entry| entry.version());
-                let is_allowed = holds(request, before);
-                if is_allowed { Decision::Touch(deadlines) } else { Decision::Keep }
-            })
-        })
+    let target = Target { key, value_type: ValueType::Any, now };
+    let outcome = entry::edit(access, target, |old, clock| {
+        before = old.map(|entry| entry.version());
+        let deadlines = Deadlines { hard: request.ttl.map(|ttl| clock.after(ttl)), soft: None };
+        if holds(request, before) { Decision::Touch(deadlines) } else { Decision::Keep }
     });
     match outcome {
         Err(error) => answer.failed(error),
@@ -85,7 +82,7 @@ pub(super) fn join<C: ShardLocks>(
 ) {
     let default_ttl = answer.node.namespaces.default_ttl(key.namespace);
     let mut before = None;
-    let outcome = Part::sent(body, large.as_deref()).and_then(|new| {
+    let outcome = Part::sent(body, large.as_deref()).map_err(EntryError::from).and_then(|new| {
         let parts = |len, version| {
             before = version;
             let mut parts = vec![Part::Old(0, len), new];
@@ -100,7 +97,7 @@ pub(super) fn join<C: ShardLocks>(
     match outcome {
         Ok(Outcome::Put { version: Version(version), .. }) => answer.head(204).etag(version).end(),
         Ok(_) => answer.precondition_failed(before),
-        Err(UpdateError::TooLarge { .. }) => answer.simple_problem(
+        Err(EntryError::Store(UpdateError::TooLarge { .. })) => answer.simple_problem(
             413,
             "value-too-large",
             "the value would exceed this node's limit (--max-value)",

@@ -133,12 +133,12 @@ macro_rules! command_rows { ($consumer:ident) => { $consumer! {
     }
     GetRange => ranges::getrange {
         name: "getrange", arity: 4, group: Group::String, since: "2.4.0", flags: R, keys: READ,
-        syntax: "key start end", complexity: "O(N) where N is the length of the returned part",
+        syntax: "key start end", complexity: "O(N) where N is the length of the returned substring",
         summary: "Returns part of a value.",
     }
     SubStr => ranges::getrange {
         name: "substr", arity: 4, group: Group::String, since: "1.0.0", flags: R, keys: READ,
-        syntax: "key start end", complexity: "O(N) where N is the length of the returned part",
+        syntax: "key start end", complexity: "O(N) where N is the length of the returned substring",
         summary: "Returns part of a value; the former name of GETRANGE.",
     }
     SetRange => ranges::setrange {

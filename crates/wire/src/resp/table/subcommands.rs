@@ -183,7 +183,7 @@ pub(super) const HOTKEYS: &[Command] = subcommands! {
     {
         name: "hotkeys|get", arity: 2, since: "8.6.0", flags: ADMIN, tips: ALL_SHARDS,
         routing: Routing::AllSlots { combine: Combine::Concatenate, empty: NULL },
-        complexity: "O(K) where K is the number of keys that are told",
+        complexity: "O(K) where K is the number of keys returned",
         summary: "Returns the keys that took most since HOTKEYS START, for each node.",
     }
     {

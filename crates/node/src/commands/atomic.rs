@@ -1,0 +1,67 @@
+//! Runs multi-key commands and transactions with all their shards locked.
+
+use ringhold_wire::resp::table::{CommandId, Traits};
+
+use super::Call;
+use crate::session::queue::Queue;
+use crate::shard::access::{Access, ShardLocks};
+
+/// The keys that [`Call::atomically`] locks.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum LockScope<'q> {
+    /// The keys among the call's arguments, by the row of this command.
+    Command(CommandId),
+    /// The keys of all queued commands, and the watched keys.
+    Transaction(&'q Queue),
+}
+
+impl<'c, C: ShardLocks> Call<'_, 'c, C> {
+    /// Runs `body` with the shards of `scope` locked, so that other clients see all of its writes
+    /// or none. Inside a transaction the shards are already locked.
+    pub(super) fn atomically<R>(
+        &mut self,
+        scope: LockScope<'_>,
+        body: impl FnOnce(&mut Call<'_, 'c, C>) -> R,
+    ) -> R {
+        if self.access.is_holding() {
+            return body(self);
+        }
+        let mut locked = Access::holding(self.access.cells(), self.shards_of(scope));
+        let result = body(&mut Call {
+            node: self.node,
+            session: &mut *self.session,
+            access: &mut locked,
+            now: self.now,
+            args: self.args,
+            large: &mut *self.large,
+            may_exceed: self.may_exceed,
+            counts: &mut *self.counts,
+            out: &mut *self.out,
+        });
+        self.access.add_effort(locked.take_effort());
+        result
+    }
+
+    /// Returns the shard indices of `scope`, unordered and with repeats.
+    fn shards_of(&self, scope: LockScope<'_>) -> Vec<usize> {
+        let shards = self.access.cells();
+        let shard_of = |key: &[u8]| shards.shard_of(self.node.hash_seed.key(key).slot);
+        let queue = match scope {
+            LockScope::Command(id) => return self.args.keys(id.command()).map(shard_of).collect(),
+            LockScope::Transaction(queue) => queue,
+        };
+        let watched = self.session.watched.values();
+        let mut idxs: Vec<usize> = watched.map(|key| shards.shard_of(key.at.slot)).collect();
+        for (id, args) in queue.iter() {
+            if id.command().traits.has(Traits::LOCKS_ALL_SHARDS) {
+                return (0..shards.count()).collect();
+            }
+            idxs.extend(args.keys(id.resolve(args.get(1))).map(shard_of));
+        }
+        if idxs.is_empty() {
+            // A transaction without keys also holds a lock, so that it runs as one step.
+            idxs.push(0);
+        }
+        idxs
+    }
+}

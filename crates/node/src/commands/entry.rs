@@ -1,0 +1,155 @@
+//! Typed access to one entry: the read and write path that the handlers of all protocols share.
+//!
+//! The functions here lock the shard, hide expired entries, check the type of the value, and evict
+//! and retry when a write needs memory. A handler only looks at the entry and decides.
+
+use std::marker::PhantomData;
+
+use ringhold_store::entry::{Decision, EntryRef, KIND_BYTES, Lookup, Outcome, UpdateError};
+use ringhold_types::time::{Now, UnixTime};
+
+use super::Call;
+use crate::error::Failure;
+use crate::output::Output;
+use crate::shard::access::{Access, ShardLocks, with_room};
+use crate::shard::{Key, ShardState};
+use crate::stats::Counter;
+
+/// The type of value that an operation accepts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ValueType {
+    /// Every type. For operations that replace the value or do not look at it.
+    Any,
+    String,
+}
+
+impl ValueType {
+    #[inline]
+    pub(super) fn accepts(self, entry: &EntryRef<'_>) -> bool {
+        match self {
+            Self::Any => true,
+            Self::String => entry.kind() == KIND_BYTES,
+        }
+    }
+}
+
+/// The entry that an operation works on, and the time of the operation.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Target<'a> {
+    pub(super) key: Key<'a>,
+    pub(super) value_type: ValueType,
+    pub(super) now: Now,
+}
+
+/// Why an operation on an entry failed. The entry is unchanged.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum EntryError {
+    /// The key holds a value of another type.
+    WrongType,
+    /// The store rejected the write.
+    Store(UpdateError),
+}
+
+impl From<UpdateError> for EntryError {
+    fn from(error: UpdateError) -> Self {
+        Self::Store(error)
+    }
+}
+
+impl From<EntryError> for Failure {
+    fn from(error: EntryError) -> Self {
+        match error {
+            EntryError::WrongType => Self::WRONG_TYPE,
+            EntryError::Store(error) => error.into(),
+        }
+    }
+}
+
+/// Whether a read counts as a use of the entry for eviction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Usage {
+    Touch,
+    Peek,
+}
+
+/// Applies the decision that `decide` makes from the current entry and the slot's clock.
+///
+/// `decide` runs again after each eviction, so its side effects must be repeatable.
+///
+/// # Errors
+///
+/// [`EntryError`]. `decide` is not called for a value of the wrong type.
+pub(super) fn edit<'v, C: ShardLocks>(
+    access: &mut Access<'_, C>,
+    target: Target<'_>,
+    mut decide: impl FnMut(Option<EntryRef<'_>>, UnixTime) -> Decision<'v>,
+) -> Result<Outcome, EntryError> {
+    // The marker tells the compiler that `'v` outlives each borrow of the state.
+    let mut marker = PhantomData::<&'v ()>;
+    access.write(target.key.at.slot, |shard, shards| {
+        edit_locked(shard, shards, target, &mut marker, |_, old, clock| decide(old, clock))
+    })
+}
+
+/// Like [`edit`], on a shard that the caller has locked. The decision may borrow from `state`.
+///
+/// # Errors
+///
+/// [`EntryError`]. `decide` is not called for a value of the wrong type.
+pub(super) fn edit_locked<C: ShardLocks, S>(
+    shard: &mut ShardState,
+    shards: &C,
+    target: Target<'_>,
+    state: &mut S,
+    mut decide: impl for<'s> FnMut(&'s mut S, Option<EntryRef<'_>>, UnixTime) -> Decision<'s>,
+) -> Result<Outcome, EntryError> {
+    let Target { key, value_type, now } = target;
+    let clock = shard.clock(key.at.slot, now);
+    let mut is_wrong_type = false;
+    let outcome = with_room(shards, shard, now, |shard| {
+        let state = &mut *state;
+        shard.update(key, now, |old| {
+            is_wrong_type = old.as_ref().is_some_and(|entry| !value_type.accepts(entry));
+            if is_wrong_type { Decision::Keep } else { decide(state, old, clock) }
+        })
+    })?;
+    if is_wrong_type { Err(EntryError::WrongType) } else { Ok(outcome) }
+}
+
+impl<'a, C: ShardLocks> Call<'a, '_, C> {
+    /// Returns the entry whose key is argument `idx`.
+    pub(super) fn target(&self, idx: usize, value_type: ValueType) -> Target<'a> {
+        Target { key: self.key(idx), value_type, now: self.now }
+    }
+
+    /// Calls `read` with the entry, the slot's clock and the output, and counts a hit or a miss.
+    /// Returns `None` if the key does not exist.
+    ///
+    /// # Errors
+    ///
+    /// [`Failure::WRONG_TYPE`] if the key holds a value of another type.
+    pub(super) fn read<R>(
+        &mut self,
+        target: Target<'_>,
+        usage: Usage,
+        read: impl FnOnce(&EntryRef<'_>, UnixTime, &mut Output) -> R,
+    ) -> Result<Option<R>, Failure> {
+        let Target { key, value_type, now } = target;
+        let out = &mut *self.out;
+        let found = self.access.read(key.at.slot, |shard| {
+            let lookup = match usage {
+                Usage::Touch => shard.lookup(key, now),
+                Usage::Peek => shard.peek(key, now),
+            };
+            match lookup {
+                Lookup::Hit(entry) if value_type.accepts(&entry) => {
+                    Ok(Some(read(&entry, shard.clock(key.at.slot, now), out)))
+                }
+                Lookup::Hit(_) => Err(Failure::WRONG_TYPE),
+                Lookup::Miss | Lookup::Expired => Ok(None),
+            }
+        })?;
+        self.counts.add(if found.is_some() { Counter::Hits } else { Counter::Misses }, 1);
+        Ok(found)
+    }
+}
