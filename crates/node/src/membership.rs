@@ -7,6 +7,7 @@
 //!
 //! This module has no sockets, files or timers, so the server and the simulator run the same code.
 
+pub mod leave;
 pub mod controller;
 pub mod handshake;
 pub mod peers;

@@ -51,7 +51,7 @@ pub use describe::{ClusterSnapshot, NodeSnapshot};
 pub(crate) use describe::{SlotsOf, settings_json, state_name};
 pub use disk::DataDirError;
 pub(crate) use events::{Piece, map_event};
-pub(crate) use leave::{hand_over, say_farewell};
+pub(crate) use leave::{hand_over, announce_departure};
 pub use notice::Notice;
 pub(crate) use shards::{MemberShards, Stepper};
 pub(crate) use status::{Keepers, MemberStatus};

@@ -340,7 +340,7 @@ impl Node {
             assert!(control.join().is_ok(), "the control plane does not panic");
         }
         if self.cluster.is_some() {
-            cluster::say_farewell(&self.shared);
+            cluster::announce_departure(&self.shared);
         }
     }
 

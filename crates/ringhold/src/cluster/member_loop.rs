@@ -15,12 +15,12 @@ use ringhold_cluster::balancer::REPORT_EVERY;
 use ringhold_node::membership::controller::Sender;
 use ringhold_node::membership::handshake::Secret;
 use ringhold_node::membership::peers::{FOLLOWS, Lane};
+use ringhold_node::membership::leave::is_released;
 use ringhold_node::membership::{Input, MemberMachine, Output};
 use ringhold_types::id::{MapIdx, Member};
 use ringhold_types::time::{Instant, Now};
 
 use super::disk::{DataDir, Writer};
-use super::leave::is_let_go;
 use super::load_reporter::LoadReporter;
 use super::notice::Notice;
 use super::shards::MemberShards;
@@ -308,7 +308,7 @@ impl MemberLoop {
         }
         board.set_keepers(keepers);
         board.set_cut_links(self.participant.cut_links());
-        if board.view().is_some_and(|view| is_let_go(&view, core.is_voter())) {
+        if board.view().is_some_and(|view| is_released(&view.map, view.me, core.is_voter())) {
             board.note(now, Notice::LetGo);
         }
     }

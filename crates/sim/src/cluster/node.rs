@@ -83,8 +83,8 @@ pub struct Node {
     questions: Questions,
     /// The host whose node is to take data again, until the map says that it does.
     awaited: Option<u8>,
-    /// Since it was told to leave: how often it has said that it is gone.
-    farewells: Option<u32>,
+    /// The progress of a graceful leave, if one was ordered.
+    leaving: Option<admin::Leaving>,
     /// Who votes, as its part of the log last had it.
     voters: Vec<RaftId>,
     /// See [`Design::is_staggered`]; what clients send waits for that, or for the next step.
@@ -199,7 +199,7 @@ impl Node {
             curious: BTreeSet::new(),
             questions: Questions::new(birth.seed),
             awaited: None,
-            farewells: None,
+            leaving: None,
             voters: Vec::new(),
             is_staggered: design.is_staggered,
             is_over: false,

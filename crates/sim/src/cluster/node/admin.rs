@@ -1,4 +1,4 @@
-//! What an operator has a node do, and how a process leaves its cluster in order: as `ringhold::cluster::leave` does.
+//! Executes an operator's orders on a node, including a graceful leave.
 
 use std::sync::Arc;
 
@@ -7,8 +7,11 @@ use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{NodeName, NodeState};
 use ringhold_cluster::map::{AckMode, NamespaceRecord, Settings};
 use ringhold_node::membership::Input as MemberInput;
+use ringhold_node::membership::leave::{
+    DEPARTURE_TIMEOUT, GracefulLeave, HandOver, LeaveStep, departure,
+};
 use ringhold_types::id::Member;
-use ringhold_types::time::Now;
+use ringhold_types::time::{Instant, Now};
 
 use super::Node;
 use crate::cluster::operator::Order;
@@ -16,8 +19,16 @@ use crate::machine::{Output, Outputs};
 
 /// Between two looks of a process that leaves, in ticks.
 const TICKS_PER_LOOK: u64 = 10;
-/// So many looks after its last word it ends, heard or not.
-const FAREWELLS_MAX: u32 = 10;
+
+/// The phases of a graceful leave, as the server goes through them when it is stopped.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Leaving {
+    HandingOver(GracefulLeave),
+    /// The departure was proposed. The process exits at this time even if it does not commit.
+    Departing {
+        deadline: Instant,
+    },
+}
 
 /// Runs last half a minute, and requests take no time; few of them are about one key.
 const TUNING: Tuning = Tuning {
@@ -60,7 +71,8 @@ impl Node {
                 self.state_of(host, NodeState::Active)
             }
             Order::Leave(_) => {
-                self.farewells.get_or_insert(0);
+                self.leaving
+                    .get_or_insert(Leaving::HandingOver(GracefulLeave::new(HandOver::Replicas)));
                 None
             }
             Order::Replicas(replicas) => {
@@ -152,34 +164,34 @@ impl Node {
         Some(Command::SetNode { node, state, weight: record.announced.weight })
     }
 
-    /// Goes on with leaving, if that was wanted: the others take over what it holds, and then it says that it is gone.
+    /// Advances a graceful leave, if one was ordered.
     pub(super) fn leave(&mut self, now: Now, out: &mut Outputs) {
-        let (Some(said), true) = (self.farewells, self.ticks.is_multiple_of(TICKS_PER_LOOK)) else {
-            return;
+        let Some(leaving) = self.leaving else { return };
+        let Some(me) = self.core().me() else { return };
+        let mut leave = match leaving {
+            Leaving::HandingOver(leave) => leave,
+            Leaving::Departing { deadline } if now.instant < deadline => return,
+            Leaving::Departing { .. } => {
+                self.is_over = true;
+                return out.push(Output::Exit);
+            }
         };
         let map = Arc::clone(self.core().map());
-        let Some(me) = self.core().me() else { return };
-        let has_takers = map.nodes().any(|(id, record)| id != me.node && record.takes_data());
-        let record = map.node(me.node);
-        let is_leaving = record.is_some_and(|record| record.state == NodeState::Draining);
-        let command = if !has_takers {
-            // Somebody has to have the data.
-            return;
-        } else if !is_leaving {
-            let weight = record.map(|record| record.announced.weight).unwrap_or_default();
-            Command::SetNode { node: me.node, state: NodeState::Draining, weight }
-        } else if self.core().is_voter() || !map.is_empty_handed(me) {
-            return;
-        } else if said < FAREWELLS_MAX {
-            self.farewells = Some(said + 1);
-            Command::DeclareDead { member: me, term: None }
-        } else {
-            self.is_over = true;
-            return out.push(Output::Exit);
+        let step = leave.poll(now.instant, &map, me, self.core().is_voter());
+        self.leaving = Some(Leaving::HandingOver(leave));
+        let command = match step {
+            LeaveStep::Propose(command) => Some(command),
+            // The simulated operator never stops the last node that holds data.
+            LeaveStep::Wait | LeaveStep::NoSuccessor => None,
+            LeaveStep::HandedOver => {
+                out.cover("cluster.left");
+                let deadline = now.instant.after(DEPARTURE_TIMEOUT);
+                self.leaving = Some(Leaving::Departing { deadline });
+                departure(&map, me)
+            }
         };
-        if said == 0 && matches!(command, Command::DeclareDead { .. }) {
-            out.cover("cluster.left");
+        if let Some(command) = command {
+            self.with_participant(now, MemberInput::Operate { command }, out);
         }
-        self.with_participant(now, MemberInput::Operate { command }, out);
     }
 }
