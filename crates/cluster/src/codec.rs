@@ -298,7 +298,7 @@ impl Decode for bool {
         match u8::decode(reader)? {
             0 => Ok(false),
             1 => Ok(true),
-            tag => Err(Malformed::Unknown { what: "truth", tag }),
+            tag => Err(Malformed::Unknown { what: "boolean", tag }),
         }
     }
 }

@@ -154,7 +154,7 @@ pub enum Means {
     Clients,
 }
 
-encoded_enum!(Means, "means" { 0 => Nothing, 1 => HandOvers, 2 => Copies, 3 => Clients });
+encoded_enum!(Means, "strategy" { 0 => Nothing, 1 => HandOvers, 2 => Copies, 3 => Clients });
 
 /// The predicted result of one strategy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -79,7 +79,7 @@ fn a_ring_refuses_what_it_cannot_do_and_stays_as_it_was() {
     assert_eq!(Ring::new(0).map(drop), Err(RingError::ReplicasOutOfRange { replicas: 0, max: 8 }));
     let mut ring = Ring::new(2).expect("valid replica count");
     assert!(ring.locate(b"key").is_empty());
-    ring.add_node("a", 1.0, "").expect("room");
+    ring.add_node("a", 1.0, "").expect("valid node");
     for weight in [0.0, 100.5, -1.0, f64::INFINITY] {
         let error = ring.add_node("b", weight, "").map(drop);
         assert_eq!(error, Err(RingError::WeightOutOfRange { weight }));
@@ -96,7 +96,7 @@ fn a_ring_refuses_what_it_cannot_do_and_stays_as_it_was() {
 fn a_ring_keeps_keys_where_they_are_when_other_nodes_leave() {
     let mut ring = Ring::new(2).expect("valid replica count");
     for name in ["a", "b", "c", "d"] {
-        ring.add_node(name, 1.0, name).expect("room");
+        ring.add_node(name, 1.0, name).expect("valid node");
     }
     let names = |ring: &Ring, slot: Slot| -> Vec<String> {
         ring.owners_of(slot).iter().map(|&node| ring.name(node).expect("valid node index").into()).collect()

@@ -464,7 +464,7 @@ fn who_does_not_know_all_loads_decides_nothing() {
     let all = [FOUNDER, member(2), member(3)];
     for _ in 0..60 {
         let mut told = reports(&led.map, &costs);
-        // More than the processor has: its clock jumped.
+        // Report more CPU time than the node has, as after a clock jump.
         told.get_mut(&member(3)).expect("the node has a report").rest.cpu = 100 * CORE;
         for (member, report) in told {
             led.lead.take_load(led.now, member, report);

@@ -66,7 +66,7 @@ fn one_voter_becomes_three_through_learners_and_one_joint_change() {
         let leader = world.established().expect("a leader exists");
         assert_eq!(world.log(leader).membership().voters, [1, 2, 3].map(RaftId));
         for number in 0..50 {
-            world.until(1_000_000, |world| world.propose(leader, number)).expect("taken");
+            world.until(1_000_000, |world| world.propose(leader, number)).expect("accepted");
         }
         world.run(100_000);
         for id in [1, 2, 3].map(RaftId) {
@@ -142,7 +142,7 @@ fn dead_voter_is_swapped_for_a_learner_in_one_joint_change() {
     world.until(5_000_000, |world| world.established().is_some()).expect("a leader exists");
     let leader = world.established().expect("a leader exists");
     let before = world.log(leader).map().idx;
-    world.until(5_000_000, |world| world.propose(leader, 77)).expect("taken");
+    world.until(5_000_000, |world| world.propose(leader, 77)).expect("accepted");
     world.until(5_000_000, |world| world.log(leader).map().idx > before).expect("committed");
     world.check();
 }
@@ -154,7 +154,7 @@ fn voter_comes_back_from_a_file_with_a_torn_tail() {
         let mut world = three(seed, Durability::Disk);
         let leader = world.established().expect("a leader exists");
         let voter = RaftId(if leader.0 == 2 { 3 } else { 2 });
-        world.until(1_000_000, |world| world.propose(leader, 5)).expect("taken");
+        world.until(1_000_000, |world| world.propose(leader, 5)).expect("accepted");
         let is_writing = |world: &mut World| world.log(voter).is_persisting();
         world.until(1_000_000, is_writing).expect("the voter starts writing the entry");
         world.crash(voter);
@@ -230,7 +230,7 @@ fn reads_are_confirmed_at_leader_follower_and_learner() {
     world.change_members(&[Change::AddLearner { id: learner }]);
     world.until(5_000_000, |world| world.log(learner).map().idx.0 > 0).expect("the learner receives the map");
     let leader = world.established().expect("a leader exists");
-    world.until(1_000_000, |world| world.propose(leader, 3)).expect("taken");
+    world.until(1_000_000, |world| world.propose(leader, 3)).expect("accepted");
     world.run(50_000);
     let committed = world.log(leader).commit_idx();
     // All nodes use the same context number, so only the reader id distinguishes the reads.
@@ -371,7 +371,7 @@ fn slow_follower_is_sent_the_map_when_its_entries_are_gone() {
         }
         let received = world.hosts[&slow].maps_received;
         for number in 0..(store::LOG_ENTRIES_MAX as u64 + 200) {
-            world.until(1_000_000, |world| world.propose(leader, number)).expect("taken");
+            world.until(1_000_000, |world| world.propose(leader, number)).expect("accepted");
         }
         world.run(200_000);
         assert!(world.log(leader).term_at(3).is_none(), "applied entries were compacted");
