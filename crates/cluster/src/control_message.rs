@@ -22,7 +22,7 @@ pub enum Control {
     Beat {
         beat: Beat,
     },
-    /// A heartbeat to the metadata leader (`MetaHb` in docs/design/replication.md).
+    /// A heartbeat to the metadata leader.
     MetaBeat {
         /// Heartbeat number, echoed in the reply.
         id: u64,
