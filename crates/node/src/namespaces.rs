@@ -1,7 +1,8 @@
-//! The namespaces of a node: the sixteen databases, which always exist, and those that were made.
+//! A node's namespaces: the sixteen built-in databases and those created by users.
 //!
-//! A namespace is a name, a number that is given once, and settings: the cluster's map says which there are, and every node
-//! follows it. Its entries are in the shards, under the number; [`configure`] tells the shards what the settings are.
+//! A namespace has a name, an id that is never reused, and a policy. The cluster map defines the
+//! namespaces, and every node mirrors it. The shards store entries by namespace id, and
+//! [`configure`] applies a policy to them.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock, RwLockReadGuard};
@@ -15,19 +16,20 @@ use ringhold_wire::http::decode::database;
 
 use crate::shard::access::{ShardLocks, with_room};
 
-/// The most bytes of a namespace's name.
+/// Maximum length of a namespace name, in bytes.
 pub const NAME_LEN_MAX: usize = 64;
 
-/// What can be set of a namespace.
+/// The configurable policy of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Terms {
-    /// What its entries may take of the node's memory, in bytes; `None`: all of it.
+    /// Memory limit for the namespace's entries on this node, in bytes. `None` means no separate
+    /// limit.
     pub quota: Option<u64>,
-    /// The time to live of an entry whose write names none; `None`: it has no end.
+    /// Time to live for writes that do not specify one. `None` means no expiry.
     pub default_ttl: Option<Duration>,
-    /// Whether its entries may be evicted to make room.
+    /// Whether entries may be evicted to free memory.
     pub is_evicted: bool,
-    /// When its writes are acknowledged.
+    /// When writes are acknowledged.
     pub ack: AckMode,
 }
 
@@ -37,14 +39,12 @@ impl Default for Terms {
     }
 }
 
-/// A namespace.
+/// A namespace and its policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Namespace {
-    /// Its number.
     pub id: NamespaceId,
-    /// Its name: 1 to [`NAME_LEN_MAX`] lower-case letters, digits, `-`, `_` and `.`.
+    /// 1 to [`NAME_LEN_MAX`] lowercase letters, digits, `-`, `_` and `.`.
     pub name: String,
-    /// Its settings.
     pub terms: Terms,
 }
 
@@ -55,40 +55,40 @@ impl Terms {
     }
 }
 
-/// Why a namespace cannot be made or deleted.
+/// The reason why a namespace cannot be created or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NamespaceError {
-    /// The name is none that a namespace can have.
+    /// The name is invalid.
     BadName,
-    /// There are [`NAMESPACES_MAX`] already.
+    /// [`NAMESPACES_MAX`] namespaces already exist.
     TooMany,
-    /// The numbers are used up: 65,520 namespaces were made since the cluster was founded.
+    /// All ids are used up: 65,520 namespaces have been created since the cluster was bootstrapped.
     NoNumber,
-    /// There is none of this name.
+    /// No namespace has this name.
     Missing,
-    /// A database is never deleted.
+    /// Built-in databases cannot be deleted.
     Database,
 }
 
-/// The namespaces of a node.
+/// A node's namespace table.
 #[derive(Debug)]
 pub struct Namespaces {
     rows: RwLock<Rows>,
-    /// The default times to live of the databases, in milliseconds; 0: none. Also in `rows`; here no lock is taken.
+    /// Lock-free copy of each database's default time to live in milliseconds, or 0 for none.
     database_ttl_ms: [AtomicU64; DATABASES as usize],
-    /// Whether a namespace was ever deleted, so that shards may hold some of it.
+    /// Whether any namespace was ever deleted, in which case shards may hold leftover entries.
     has_gone: AtomicBool,
 }
 
 #[derive(Debug)]
 struct Rows {
-    /// In the order of their numbers; the databases first.
+    /// All namespaces in id order, so the databases come first.
     all: Vec<Namespace>,
-    /// What the map says, as it was followed last.
+    /// The namespace records of the last applied map.
     followed: Vec<(NamespaceId, NamespaceRecord)>,
-    /// What the map says of databases that it has no record of.
+    /// Acknowledgment mode for databases that have no record in the map.
     ack: AckMode,
-    /// The number that the next new one gets.
+    /// Id of the next namespace to be created.
     next: NamespaceId,
 }
 
@@ -119,40 +119,40 @@ impl Namespaces {
         self.rows.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of the namespace of this name.
+    /// Returns the id of the namespace called `name`.
     #[must_use]
     pub fn id_of(&self, name: &str) -> Option<NamespaceId> {
         database(name).or_else(|| self.get(name).map(|row| row.id))
     }
 
-    /// The namespace of this name.
+    /// Returns the namespace called `name`.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<Namespace> {
         self.rows().all.iter().find(|row| row.name == name).cloned()
     }
 
-    /// All namespaces, the databases first.
+    /// Returns all namespaces, starting with the databases.
     #[must_use]
     pub fn all(&self) -> Vec<Namespace> {
         self.rows().all.clone()
     }
 
-    /// Whether a namespace had this number and has been deleted. One whose number is yet unknown here has not: others may
-    /// know a newer map.
+    /// Returns whether the namespace with this id has been deleted. An id that this node does not
+    /// know yet counts as not deleted, since other nodes may have a newer map.
     #[must_use]
     pub fn is_gone(&self, id: NamespaceId) -> bool {
         let rows = self.rows();
         id < rows.next && !rows.all.iter().any(|row| row.id == id)
     }
 
-    /// Whether a namespace was ever deleted.
+    /// Returns whether any namespace was ever deleted.
     #[inline]
     #[must_use]
     pub fn has_gone(&self) -> bool {
         self.has_gone.load(Ordering::Relaxed)
     }
 
-    /// The time to live of an entry of this namespace whose write names none.
+    /// Returns the time to live for writes to this namespace that do not specify one.
     #[inline]
     #[must_use]
     pub fn default_ttl(&self, id: NamespaceId) -> Option<Duration> {
@@ -163,7 +163,8 @@ impl Namespaces {
         self.rows().all.iter().find(|row| row.id == id).and_then(|row| row.terms.default_ttl)
     }
 
-    /// Takes over what a newer map says. The shards are to be told of what has changed: [`configure`], [`drop_from`].
+    /// Updates the table from a newer map. The caller must apply the changes to the shards with
+    /// [`configure`] and [`drop_from`].
     pub fn follow(&self, map: &Map) {
         let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
         let Rows { all, followed, ack, next } = &mut *rows;
@@ -197,7 +198,7 @@ impl Namespaces {
         self.has_gone.store(all.len() < usize::from(next.0), Ordering::Relaxed);
     }
 
-    /// Checks that a namespace of this name can be made, or is there.
+    /// Checks that a namespace called `name` exists or can be created.
     ///
     /// # Errors
     ///
@@ -215,7 +216,7 @@ impl Namespaces {
         }
     }
 
-    /// The number of a namespace that is to be deleted.
+    /// Checks that the namespace called `name` can be deleted, and returns its id.
     ///
     /// # Errors
     ///
@@ -225,8 +226,8 @@ impl Namespaces {
         if id.0 < DATABASES { Err(NamespaceError::Database) } else { Ok(id) }
     }
 
-    /// Says whether entries of a namespace may be evicted, whatever its other settings are; as it is now. `None`: there is
-    /// none, or it was said already.
+    /// Enables or disables eviction for a namespace without changing the rest of its policy.
+    /// Returns the updated namespace, or `None` if it does not exist or already had this setting.
     pub fn set_evicted(&self, id: NamespaceId, is_evicted: bool) -> Option<Namespace> {
         let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
         let row =
@@ -244,11 +245,13 @@ fn is_name(name: &str) -> bool {
         && !matches!(name, "." | "..")
 }
 
-/// Tells every shard what a namespace may take. Whether all of them are within it: while they are not, call again.
+/// Applies a namespace's policy to every shard. Returns whether all shards are within the quota,
+/// and must be called again until they are.
 ///
 /// # Errors
 ///
-/// [`UpdateError`]: there is no room for its bookkeeping; some shards may have been told.
+/// [`UpdateError`] if there is no memory for the namespace's metadata. Some shards may already have
+/// been updated.
 pub fn configure<C: ShardLocks>(
     cells: &C,
     namespace: &Namespace,
@@ -266,7 +269,7 @@ pub fn configure<C: ShardLocks>(
     Ok(is_within)
 }
 
-/// Takes everything of a namespace that is gone out of every shard.
+/// Removes all data of a deleted namespace from every shard.
 pub fn drop_from<C: ShardLocks>(cells: &C, id: NamespaceId) {
     for idx in 0..cells.count() {
         cells.write(idx).drop_namespace(id);

@@ -1,7 +1,7 @@
-//! Numbers as RESP clients write them.
+//! Redis-compatible parsing and formatting of numbers.
 
-/// Reads a signed 64-bit integer exactly as Redis does (`string2ll`): no sign `+`, no spaces, no leading zeros,
-/// no `-0`.
+/// Parses a signed 64-bit integer exactly as Redis's `string2ll` does, rejecting `+`, spaces,
+/// leading zeros and `-0`.
 #[must_use]
 pub fn parse_i64(text: &[u8]) -> Option<i64> {
     let (is_negative, digits) = match text {
@@ -24,7 +24,7 @@ pub fn parse_i64(text: &[u8]) -> Option<i64> {
     })
 }
 
-/// Reads an unsigned integer of decimal digits.
+/// Parses an unsigned decimal integer.
 #[must_use]
 pub fn parse_u64(text: &[u8]) -> Option<u64> {
     if text.is_empty() || text.len() > 20 {
@@ -37,7 +37,8 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
     })
 }
 
-/// Reads a floating-point number as C does, decimal or hexadecimal; `None` also for one that is none (NaN).
+/// Parses a decimal or hexadecimal floating-point number as C does. Returns `None` for invalid
+/// input and for NaN.
 #[must_use]
 pub fn parse_f64(text: &[u8]) -> Option<f64> {
     let text = std::str::from_utf8(text).ok()?;
@@ -57,7 +58,7 @@ pub fn parse_f64(text: &[u8]) -> Option<f64> {
     text.parse::<f64>().ok().filter(|number| !number.is_nan())
 }
 
-/// Reads what follows the `0x` of a hexadecimal floating-point number: `1.8p3` is 12.
+/// Parses a hexadecimal floating-point number without its `0x` prefix. For example, `1.8p3` is 12.
 fn parse_hexadecimal(text: &str) -> Option<f64> {
     let (digits, exponent) = match text.split_once(['p', 'P']) {
         Some((digits, exponent)) => (digits, exponent.parse::<i32>().ok()?),
@@ -74,7 +75,7 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
         if mantissa >> 60 == 0 {
             mantissa = mantissa << 4 | digit;
         } else {
-            // It is below what is kept, and matters only for rounding.
+            // This digit is beyond the mantissa's precision and only affects rounding.
             mantissa |= u64::from(digit > 0);
             exponent += 4;
         }
@@ -82,14 +83,14 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
     exponent -= 4 * i64::try_from(fraction.len()).ok()?;
     #[expect(clippy::cast_precision_loss, reason = "this rounds to the nearest")]
     let number = mantissa as f64;
-    // In two steps, since a power of two may be out of range whose product is not.
+    // Scale in two steps, because the power of two may be out of range even if the product is not.
     let exponent = i32::try_from(exponent.clamp(-2000, 2000)).ok()?;
     let half = exponent / 2;
     Some(number * 2_f64.powi(half) * 2_f64.powi(exponent - half))
 }
 
-/// Writes a number as INCRBYFLOAT stores it: decimal, never an exponent, at most 17 digits behind the point, no
-/// trailing zeros.
+/// Formats a number as `INCRBYFLOAT` stores it: decimal, without an exponent or trailing zeros, and
+/// with at most 17 fractional digits.
 #[must_use]
 pub fn format_f64(number: f64) -> String {
     let mut text = format!("{number:.17}");
@@ -150,7 +151,7 @@ mod tests {
             ("0x1.fffffffffffffp1023", Some(f64::MAX)),
             ("0x0.0000000000001p-1022", Some(f64::from_bits(1))),
             ("0x1p1024", Some(f64::INFINITY)),
-            // Half way between two numbers, and a little more.
+            // Exactly halfway between two floats, then slightly above.
             ("0x10000000000000800000", Some(f64::from_bits(0x44B0_0000_0000_0000))),
             ("0x10000000000000800001", Some(f64::from_bits(0x44B0_0000_0000_0001))),
             ("0x", None),

@@ -1,4 +1,4 @@
-//! What is to be sent: bytes, and large values by reference in between.
+//! The reply buffer: bytes to send, interleaved with references to large values.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
@@ -7,31 +7,32 @@ use httpdate::HttpDate;
 use ringhold_store::large::Large;
 use ringhold_types::time::{Duration, Now};
 
-/// The memory that an empty output keeps, in bytes.
+/// Maximum capacity in bytes that a cleared buffer retains.
 const KEPT_LEN_MAX: usize = 4 * 1024 * 1024;
 
-/// Answers of one turn, in order. Large values are not copied: an [`Insert`] says where one belongs.
+/// The replies of one batch, in order. Large values are not copied: an [`Insert`] marks the
+/// position of each.
 #[derive(Debug, Default)]
 pub struct Output {
-    /// Everything but the large values.
+    /// All reply bytes except the large values.
     pub bytes: Vec<u8>,
-    /// The large values, in ascending order of their places.
+    /// The large values, in order of position.
     pub inserts: Vec<Insert>,
-    /// When the answers are made.
+    /// Timestamp for HTTP responses.
     pub(crate) date: Date,
 }
 
-/// The field `Date` of HTTP answers (RFC 9110, 6.6.1), written once a second.
+/// The cached HTTP `Date` header (RFC 9110, 6.6.1), formatted at most once per second.
 #[derive(Debug, Default)]
 pub(crate) struct Date {
-    /// Seconds since 1970.
+    /// Unix time in seconds.
     second: u64,
-    /// With its line break; empty while no time is known.
+    /// The header line, including its line break. Empty until a time is set.
     line: String,
 }
 
 impl Date {
-    /// The field as a line.
+    /// Returns the header line.
     #[inline]
     pub(crate) fn line(&self) -> &[u8] {
         self.line.as_bytes()
@@ -46,21 +47,21 @@ impl Date {
     }
 }
 
-/// A large value that belongs between two bytes of an [`Output`].
+/// A large value to send at a given position in an [`Output`].
 #[derive(Clone, Debug)]
 pub struct Insert {
-    /// It follows this many bytes of [`Output::bytes`].
+    /// Offset in [`Output::bytes`] at which the value is sent.
     pub at: usize,
-    /// The value; its pages stay charged to the store until the last reader lets go.
+    /// The value. Its pages stay charged to the store until the last reference is dropped.
     pub value: Arc<Large>,
-    /// Where in the value the part to be sent begins, in bytes.
+    /// Byte offset of the range to send within the value.
     pub start: usize,
-    /// How many bytes of it are sent.
+    /// Length of the range to send, in bytes.
     pub len: usize,
 }
 
 impl Output {
-    /// Nothing yet, of this time.
+    /// Creates an empty buffer whose responses are dated `now`.
     #[must_use]
     pub fn at(now: Now) -> Self {
         let mut output = Self::default();
@@ -68,7 +69,7 @@ impl Output {
         output
     }
 
-    /// Has the answers that follow be of this time.
+    /// Sets the date of subsequent responses.
     #[inline]
     pub fn set_time(&mut self, now: Now) {
         let second = now.unix_micros / 1_000_000;
@@ -77,19 +78,19 @@ impl Output {
         }
     }
 
-    /// Forgets everything and keeps the memory, up to a usual turn's.
+    /// Empties the buffer, retaining up to the capacity that a typical batch needs.
     pub fn clear(&mut self) {
         self.bytes.clear();
         self.bytes.shrink_to(KEPT_LEN_MAX);
         self.inserts.clear();
     }
 
-    /// Adds `len` bytes of a large value from `start` on, to be sent after what stands here now.
+    /// Appends a reference to `len` bytes of a large value, starting at `start`.
     pub fn insert(&mut self, value: &Arc<Large>, start: usize, len: usize) {
         self.inserts.push(Insert { at: self.bytes.len(), value: Arc::clone(value), start, len });
     }
 
-    /// Takes back all that was added after the output had `bytes_len` bytes and `inserts_len` inserts.
+    /// Truncates the buffer to `bytes_len` bytes and `inserts_len` inserts.
     pub fn truncate(&mut self, bytes_len: usize, inserts_len: usize) {
         self.bytes.truncate(bytes_len);
         self.inserts.truncate(inserts_len);

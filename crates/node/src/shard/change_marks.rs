@@ -1,4 +1,4 @@
-//! What a shard tells clients that keep values: see [`crate::shard::invalidation`].
+//! A shard's contribution to near-cache invalidations. See [`crate::shard::invalidation`].
 
 use ringhold_types::time::Now;
 
@@ -6,7 +6,8 @@ use super::{Order, ShardState};
 use crate::shard::invalidation::{Invalidations, Marks};
 
 impl ShardState {
-    /// Tells what was changed since the question `since`, and which slots can be read here; notes the present question, `number`.
+    /// Records poll `number` and adds to `news` the changes since poll `since` and the slots that
+    /// are readable here.
     pub(crate) fn tell_changes(
         &mut self,
         (since, number): (u64, u64),
@@ -19,7 +20,8 @@ impl ShardState {
         marks.ask(number, now.instant);
         if marks.is_gap(since) {
             news.is_gap = true;
-            // What others serve counts as changed when this member begins to.
+            // Only local slots are needed: any other slot is marked as changed when this member
+            // starts to serve it.
             let ours = self.slots().filter(|&slot| self.is_ours(slot));
             news.changed.extend(ours.map(|slot| (slot, u8::MAX)));
         } else if let Some(marks) = &self.log.marks {
@@ -28,7 +30,7 @@ impl ShardState {
         }
         match &self.log.order {
             Order::Alone => self.slots().for_each(|slot| news.served.insert(slot)),
-            // Those of which it is sure that nobody else serves them.
+            // Report only the slots that no other member can be serving.
             Order::Copied(copied) => {
                 copied.readable(now.instant).for_each(|slot| news.served.insert(slot));
             }

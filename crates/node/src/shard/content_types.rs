@@ -1,7 +1,7 @@
-//! The content types of values, kept once each: an entry has a row's number.
+//! Interns the content types of values, so that an entry stores only a small id.
 //!
-//! Rows are never taken away, so a number means the same as long as the process lives, and a reader takes no lock. When
-//! there are no more rows an entry has the text itself: nothing is refused, it only takes more room.
+//! Rows are never removed, so an id is stable for the life of the process and readers need no lock.
+//! Once the table is full, entries store the text inline, which takes more memory but never fails.
 
 #[cfg(test)]
 mod tests;
@@ -12,35 +12,38 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 
 use ringhold_types::entry::{ContentType, ContentTypeId};
 
-/// The most content types of a node that are kept once, content encodings included.
+/// Maximum number of interned combinations of content type and content encoding on a node.
 pub const CONTENT_TYPES_MAX: usize = 4096;
-/// The most bytes of a content type and a content encoding together, the line feed between them included.
+/// Maximum combined length in bytes of a content type, its encoding, and the line feed between
+/// them.
 pub const CONTENT_TYPE_LEN_MAX: usize = ContentType::TEXT_LEN_MAX;
-/// What a value is that came with no content type.
+/// The content type assumed for a value that has none.
 const UNKNOWN: &[u8] = b"application/octet-stream";
-/// The content type of an empty entry that says that there is no value: the library remembers with it what it looked for in vain.
+/// Content type of a negative cache entry: an empty entry with which the client library records
+/// that a key has no value.
 pub const ABSENT: &str = "application/vnd.ringhold.absent";
-/// Stands between a content type and an encoding in a text. No field has it.
+/// Separates the content type from the encoding in the text form. Header values cannot contain it.
 const SEPARATOR: u8 = b'\n';
 
-/// A content type and a content encoding that are over [`CONTENT_TYPE_LEN_MAX`].
+/// The error for a content type and encoding that together exceed [`CONTENT_TYPE_LEN_MAX`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TooLong;
 
-/// A content type that is no part of an entry: of one to be written, or of one that was read before.
+/// A content type that is not borrowed from an entry, for example that of a pending write or an
+/// earlier read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum OwnContentType {
-    /// A row of the table.
+    /// An interned content type.
     Row(ContentTypeId),
-    /// The type, and behind a line feed the encoding if there is one.
+    /// The content type, optionally followed by a line feed and the encoding.
     Text(Box<[u8]>),
 }
 
 impl OwnContentType {
-    /// None was given.
+    /// No content type.
     pub const NONE: Self = Self::Row(ContentTypeId::NONE);
 
-    /// A copy of an entry's.
+    /// Copies an entry's content type.
     #[must_use]
     pub fn of(content_type: ContentType<'_>) -> Self {
         match content_type {
@@ -49,7 +52,7 @@ impl OwnContentType {
         }
     }
 
-    /// As the store takes it.
+    /// Returns the borrowed form that the store accepts.
     #[must_use]
     pub fn borrow(&self) -> ContentType<'_> {
         match self {
@@ -59,10 +62,10 @@ impl OwnContentType {
     }
 }
 
-/// The content types of a node.
+/// A node's table of interned content types.
 #[derive(Debug)]
 pub struct ContentTypes {
-    /// By number; 0 stays empty. Each row is the fields of an answer, with their line breaks.
+    /// The formatted response headers of each id, including line breaks. Id 0 is unused.
     rows: Box<[OnceLock<Box<[u8]>>]>,
     numbers: Mutex<BTreeMap<Box<[u8]>, u16>>,
 }
@@ -75,11 +78,11 @@ impl Default for ContentTypes {
 }
 
 impl ContentTypes {
-    /// A content type and a content encoding as they stand in a request, to be kept with an entry.
+    /// Interns the content type and content encoding of a request, for storing with an entry.
     ///
     /// # Errors
     ///
-    /// [`TooLong`]
+    /// [`TooLong`] if together they exceed [`CONTENT_TYPE_LEN_MAX`].
     pub fn keep(
         &self,
         content_type: Option<&[u8]>,
@@ -101,7 +104,8 @@ impl ContentTypes {
         Ok(self.keep_text(&text))
     }
 
-    /// A content type as another node sent it: what [`ContentTypes::text`] gave there.
+    /// Interns a content type in the text form that [`ContentTypes::text`] produced on another
+    /// node.
     #[must_use]
     #[inline]
     pub fn keep_text(&self, text: &[u8]) -> OwnContentType {
@@ -121,8 +125,8 @@ impl ContentTypes {
         OwnContentType::Row(ContentTypeId(id))
     }
 
-    /// The type, and behind a line feed the encoding if there is one: what means the same on every node. Empty: none
-    /// was given.
+    /// Returns the node-independent text form: the content type, optionally followed by a line feed
+    /// and the encoding. Empty if there is no content type.
     #[must_use]
     #[inline]
     pub fn text<'a>(&self, content_type: ContentType<'a>) -> Cow<'a, [u8]> {
@@ -136,7 +140,8 @@ impl ContentTypes {
         }
     }
 
-    /// The fields of an answer with a value of this type, each with its line break; `None` when nothing was said.
+    /// Returns the response headers for this content type, including line breaks, or `None` if
+    /// there is no content type.
     #[inline]
     #[must_use]
     pub fn fields(&self, content_type: ContentType<'_>) -> Option<Cow<'_, [u8]>> {
@@ -151,7 +156,8 @@ impl ContentTypes {
     }
 }
 
-/// Whether `text` is one that [`ContentTypes::text`] can have given: fit to be a field of an answer.
+/// Returns whether `text` is a valid result of [`ContentTypes::text`], and therefore safe to use in
+/// response headers.
 #[must_use]
 pub fn is_text(text: &[u8]) -> bool {
     let is_value =
@@ -163,7 +169,7 @@ const TYPE_FIELD: &[u8] = b"content-type: ";
 const ENCODING_FIELD: &[u8] = b"content-encoding: ";
 const LINE_END: &[u8] = b"\r\n";
 
-/// The fields that a text stands for.
+/// Converts the text form to response headers.
 fn fields_of(text: &[u8]) -> Box<[u8]> {
     let mut parts = text.splitn(2, |&byte| byte == SEPARATOR);
     let content_type = parts.next().unwrap_or_default();
@@ -174,7 +180,7 @@ fn fields_of(text: &[u8]) -> Box<[u8]> {
     fields.into()
 }
 
-/// The text that stands for the fields of [`fields_of`].
+/// Converts the headers from [`fields_of`] back to the text form.
 fn text_of(fields: &[u8]) -> Vec<u8> {
     let lines =
         fields.split(|&byte| byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));

@@ -1,21 +1,26 @@
-//! What an operation does, as the bytes that travel to a slot's other copies (section 5 of the design).
+//! Wire format of the effects that a primary sends to a slot's other replicas
+//! (docs/design/replication.md, section 5).
 //!
-//! An effect is the slot's clock at its primary, and one change after another: all of them happen in one step. Changes name
-//! their outcome, never what was asked for, so that every copy comes to the same without deciding anything.
+//! An effect consists of the slot's clock at the primary and a list of changes that are applied
+//! atomically. Changes describe results, not requests, so every replica reaches the same state
+//! without making any decisions.
 //!
 //! ```text
 //! effect  = clock in ms (8 bytes), change…
-//! change  = 1 namespace key version kind flags soft hard type value     the entry has this content now
-//!         | 2 namespace key soft hard                                    the entry has these deadlines now
-//!         | 3 namespace key                                              a client has deleted the key, which may have been missing
-//!         | 4 namespace                                                  all entries of the slot are gone
-//!         | 5 namespace hash number end ttl                              somebody has the lease to fill the key of this hash
-//!         | 6 namespace key                                              the entry is gone: its time was over, or room was needed
-//!         | 7 namespace lengths version key value                        as 1, of kind 0 and without flags, deadlines and type
-//!         | 8 namespace entries                                          what follows is a part of so many entries, in the order of their hashes
+//! change  = 1 namespace key version kind flags soft hard type value   write an entry
+//!         | 2 namespace key soft hard           set an entry's deadlines
+//!         | 3 namespace key                     delete by a client, even of a missing key
+//!         | 4 namespace                         remove all entries of the slot
+//!         | 5 namespace hash number end ttl     grant the fill lease for this key hash
+//!         | 6 namespace key                     remove an expired or evicted entry
+//!         | 7 namespace lengths version key value
+//!                                               like 1, with kind 0 and no flags, deadlines or type
+//!         | 8 namespace entries                 size hint: the following entries, in hash order,
+//!                                               are part of this many
 //! ```
 //!
-//! The numbers of 7, which most are, have fixed lengths: 2 bytes, 2 (key), 4 (value) and 8, little-endian.
+//! Change 7 is the most common one and has fixed-width little-endian fields: namespace (2 bytes),
+//! key length (2), value length (4) and version (8).
 
 #[cfg(test)]
 mod tests;
@@ -35,7 +40,8 @@ use smallvec::SmallVec;
 use crate::shard::content_types::{self, ContentTypes};
 use crate::shard::fill_leases::Grant;
 
-/// The greatest version that is taken from another member: one that is out of its mind must not use them up.
+/// Highest version accepted from another member, so that a faulty peer cannot exhaust the version
+/// space.
 pub const VERSION_MAX: Version = Version(Version::MAX.0 / 2);
 
 const PUT: u8 = 1;
@@ -47,27 +53,28 @@ const REMOVE: u8 = 6;
 const PUT_PLAIN: u8 = 7;
 const RESERVE: u8 = 8;
 
-/// Room is made for so many changes once an operation has a second one.
+/// Capacity to reserve for further changes once an operation turns out to have more than one.
 const PART_CHANGES_USUAL: usize = 63;
-/// The bytes of a plain put before its key.
+/// Length of a plain put's header, in bytes.
 const PLAIN_LEN: usize = 17;
 
-/// The changes of one operation, while they are being collected.
+/// Encodes the changes of one operation into an effect.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Writer {
     buffer: EffectBuffer,
-    /// Where the first change begins.
+    /// Offset of the first change.
     start: usize,
 }
 
 impl Writer {
-    /// An operation without changes, executed when the slot's clock said `clock`.
+    /// Starts an operation executed at slot time `clock`.
     #[must_use]
     pub fn new(clock: UnixTime) -> Self {
         Self::on(EffectBuffer::default(), clock)
     }
 
-    /// A part of about `len` bytes of a transfer, of a slot that has so many `entries` in `namespace`.
+    /// Starts a transfer part of about `len` bytes, for a slot with `entries` entries in
+    /// `namespace`.
     pub(crate) fn of_part(
         clock: UnixTime,
         (namespace, entries): (NamespaceId, u64),
@@ -78,24 +85,24 @@ impl Writer {
         writer
     }
 
-    /// An operation without changes, in a buffer that was used before.
+    /// Starts an operation in a reused buffer.
     pub(crate) fn on(mut buffer: EffectBuffer, clock: UnixTime) -> Self {
         buffer.bytes.extend_from_slice(&clock.as_millis().to_le_bytes());
         Self { start: buffer.bytes.len(), buffer }
     }
 
-    /// Its bytes so far, the clock's included.
+    /// Returns the encoded length so far in bytes, including the clock.
     pub(crate) fn len(&self) -> usize {
         self.buffer.bytes.len()
     }
 
-    /// Whether nothing was changed.
+    /// Returns whether the operation has no changes.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.buffer.bytes.len() == self.start
     }
 
-    /// Takes one change, whose entry has `version` if it is a put.
+    /// Appends a change. `version` is used only for puts.
     pub fn change(
         &mut self,
         namespace: NamespaceId,
@@ -136,7 +143,7 @@ impl Writer {
         }
     }
 
-    /// Takes the lease to fill the key of this hash.
+    /// Appends the grant of a fill lease for the key with this hash.
     pub fn lease(&mut self, namespace: NamespaceId, hash: u64, grant: Grant) {
         self.begin(LEASE, namespace);
         hash.encode(&mut self.buffer.bytes);
@@ -146,13 +153,13 @@ impl Writer {
         grant.ttl.map(millis).encode(&mut self.buffer.bytes);
     }
 
-    /// Says of how many `entries` those that follow are a part.
+    /// Appends a size hint: the following entries are part of a total of `entries`.
     pub(crate) fn reserve(&mut self, namespace: NamespaceId, entries: u64) {
         self.begin(RESERVE, namespace);
         entries.encode(&mut self.buffer.bytes);
     }
 
-    /// Takes an entry as it is.
+    /// Appends a put that reproduces an existing entry.
     #[inline]
     pub fn entry(
         &mut self,
@@ -175,7 +182,7 @@ impl Writer {
         self.put(namespace, &put, chunks);
     }
 
-    /// The bytes of the operation.
+    /// Returns the encoded effect.
     #[must_use]
     pub fn finish(self) -> EffectBytes {
         self.buffer.finish()
@@ -231,14 +238,14 @@ impl Writer {
     }
 }
 
-/// The bytes of a value that is written.
+/// The bytes of a value, either contiguous or in chunks.
 #[derive(Clone, Copy)]
 enum Chunks<'a> {
     One(&'a [u8]),
     Many(&'a ringhold_store::large::Large),
 }
 
-/// A content of an entry, its value aside.
+/// The fields of a put, except for the value.
 struct Put<'a> {
     key: &'a [u8],
     version: Version,
@@ -248,76 +255,61 @@ struct Put<'a> {
     content_type: &'a [u8],
 }
 
-/// One change of an operation that another member executed.
+/// One decoded change of an operation executed by another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect<'a> {
-    /// The entry has this content now.
+    /// Writes an entry.
     Put {
-        /// Where.
         namespace: NamespaceId,
-        /// Its key.
         key: &'a [u8],
-        /// Its stamp.
         version: Version,
-        /// The kind of its value.
         kind: u8,
-        /// The client's own number.
+        /// Opaque flags set by the client.
         client_flags: u32,
-        /// When it turns stale and when it dies.
+        /// When the entry becomes stale and when it expires.
         deadlines: Deadlines,
-        /// Its content type as in [`ContentTypes::text`]; empty: none was given.
+        /// Content type in the format of [`ContentTypes::text`], or empty if there is none.
         content_type: &'a [u8],
-        /// Its value.
         value: &'a [u8],
     },
-    /// The entry has these deadlines now.
+    /// Sets an entry's deadlines.
     Touch {
-        /// Where.
         namespace: NamespaceId,
-        /// Its key.
         key: &'a [u8],
-        /// Its deadlines.
         deadlines: Deadlines,
     },
-    /// A client has deleted the key, whether it had an entry or not.
+    /// A client deleted the key, whether or not it had an entry.
     Delete {
-        /// Where.
         namespace: NamespaceId,
-        /// The key.
         key: &'a [u8],
     },
-    /// The entry is gone, and no client wanted that.
+    /// The entry expired or was evicted.
     Remove {
-        /// Where.
         namespace: NamespaceId,
-        /// Its key.
         key: &'a [u8],
     },
-    /// Somebody has the lease to fill a key.
+    /// Grants the fill lease for a key.
     Lease {
-        /// Where.
         namespace: NamespaceId,
-        /// The hash of the key.
+        /// Hash of the key.
         hash: u64,
-        /// The lease.
         grant: Grant,
     },
-    /// All entries of the slot are gone.
+    /// Removes all entries of the slot in one namespace.
     Clear {
-        /// Where.
         namespace: NamespaceId,
     },
-    /// The entries that follow are a part of a transfer. It changes nothing but the size of the slot's table.
+    /// A size hint for the transfer that the following entries belong to. It only affects the size
+    /// of the slot's hash table.
     Reserve {
-        /// Where.
         namespace: NamespaceId,
-        /// How many entries the slot has there at its primary.
+        /// Number of entries that the slot has in this namespace on the primary.
         entries: u64,
     },
 }
 
 impl Effect<'_> {
-    /// The key that it changes; `None`: all of them, or one that only its hash is known of.
+    /// Returns the changed key, or `None` if the change does not name a single key.
     #[must_use]
     pub fn key(&self) -> Option<&[u8]> {
         match self {
@@ -330,14 +322,14 @@ impl Effect<'_> {
     }
 }
 
-/// The changes of an operation: nearly always one, but for what fills a copy.
+/// The changes of an operation. There is nearly always one, except in state transfers.
 pub type Effects<'a> = SmallVec<[Effect<'a>; 1]>;
 
-/// Reads an operation: the slot's clock when it was executed, and its changes.
+/// Decodes an effect into the slot's clock at execution and the list of changes.
 ///
 /// # Errors
 ///
-/// [`Malformed`]: the bytes are no operation. Nothing is allocated for what they only announce.
+/// [`Malformed`] if `bytes` is not a valid effect. Lengths are never trusted for allocation.
 pub fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
     let mut reader = Reader::new(bytes);
     let clock = UnixTime(u64::from_le_bytes(reader.array()?));
@@ -351,7 +343,8 @@ pub fn read(bytes: &[u8]) -> Result<(UnixTime, Effects<'_>), Malformed> {
     Ok((clock, effects))
 }
 
-/// The change of an operation that is one plain put; `None`: it is another, or the bytes are none.
+/// Decodes an effect that consists of a single plain put. Returns `None` for any other or invalid
+/// input.
 #[inline]
 pub(crate) fn plain_put(bytes: &[u8]) -> Option<Plain<'_>> {
     let [PUT_PLAIN, rest @ ..] = bytes.get(size_of::<u64>()..)? else { return None };
@@ -359,7 +352,8 @@ pub(crate) fn plain_put(bytes: &[u8]) -> Option<Plain<'_>> {
     plain(&mut reader).ok().filter(|_| reader.is_empty())
 }
 
-/// How many changes of an operation write an entry, and need room for it; of bytes that are none, those before they break off.
+/// Counts the changes that write an entry and therefore need memory. For invalid input, counts up
+/// to the first error.
 #[must_use]
 pub(crate) fn written(bytes: &[u8]) -> usize {
     let mut reader = Reader::new(bytes);
@@ -370,7 +364,8 @@ pub(crate) fn written(bytes: &[u8]) -> usize {
     changes.filter(|it| matches!(it, Effect::Put { .. } | Effect::Touch { .. })).count()
 }
 
-/// The namespace of an operation's first change and the hash of its key; `None`: it has none, or the bytes are no operation.
+/// Returns the namespace and key hash of an effect's first change, or `None` if that change has no
+/// key or the input is invalid.
 #[must_use]
 pub(crate) fn first_key(bytes: &[u8], seed: HashSeed) -> Option<(NamespaceId, u64)> {
     let mut reader = Reader::new(bytes);
@@ -386,7 +381,7 @@ pub(crate) fn first_key(bytes: &[u8], seed: HashSeed) -> Option<(NamespaceId, u6
     Some((namespace, seed.hash(key)))
 }
 
-/// What is told of a plain put.
+/// A decoded plain put.
 pub(crate) struct Plain<'a> {
     pub(crate) namespace: NamespaceId,
     pub(crate) version: Version,
@@ -394,7 +389,7 @@ pub(crate) struct Plain<'a> {
     pub(crate) value: &'a [u8],
 }
 
-/// Takes what follows the tag of a plain put.
+/// Decodes a plain put after its tag.
 #[inline(always)]
 fn plain<'a>(reader: &mut Reader<'a>) -> Result<Plain<'a>, Malformed> {
     let [n0, n1, k0, k1, v0, v1, v2, v3, version @ ..] = reader.array::<{ PLAIN_LEN - 1 }>()?;
@@ -473,7 +468,8 @@ fn bytes<'a>(
     if bytes.len() > len_max { Err(Malformed::OutOfRange { what }) } else { Ok(bytes) }
 }
 
-/// A content type becomes a field of an answer: nothing in it may end that field.
+/// Decodes and validates a content type. It becomes a response header, so it must not allow header
+/// injection.
 fn content_type<'a>(reader: &mut Reader<'a>) -> Result<&'a [u8], Malformed> {
     let text = bytes(reader, "content type", ContentType::TEXT_LEN_MAX)?;
     if content_types::is_text(text) {

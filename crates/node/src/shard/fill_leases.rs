@@ -1,14 +1,15 @@
-//! Fill leases of one shard: of all callers who miss a key, one fills it while the others wait or take what is stale.
+//! Fill leases of one shard. When several callers miss the same key, one fills it while the others
+//! wait or use the stale value.
 //!
-//! (Nishtala and others, "Scaling Memcache at Facebook", NSDI 2013, section 3.2.1.) A lease ends when the key is written
-//! or deleted, whoever does it, and when its time is over; a fill under a lease that has ended is refused, so that what
-//! was deleted meanwhile does not come back from an old read. Keys are known by namespace and hash: two keys of equal
-//! 64-bit hash would share a lease.
+//! See Nishtala et al., "Scaling Memcache at Facebook", NSDI 2013, section 3.2.1. A lease ends when
+//! anyone writes or deletes the key, or when it expires. A fill under an ended lease is rejected,
+//! so an old read cannot resurrect a deleted value. Keys are identified by namespace and hash, so
+//! two keys with the same 64-bit hash would share a lease.
 //!
-//! Where a slot has copies, each of them has its leases: giving one is an operation, and so is what ends it. Their ends are
-//! counted by the slot's clock.
+//! Leases are replicated with their slot: granting and ending one are both operations. Lease
+//! deadlines use the slot's clock.
 //!
-//! Invariant: the bytes of every lease are charged to the budget.
+//! Invariant: the memory of every lease is charged to the budget.
 
 #[cfg(test)]
 mod tests;
@@ -23,40 +24,40 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Now, UnixTime};
 
-/// What a lease is charged, in bytes: its row and the tree around it.
+/// Bytes charged per lease, including the tree's overhead.
 const CHARGE: u64 = 160;
 
-/// The most callers who are woken by the end of a lease, over all leases of a shard; more ask again by themselves.
+/// Maximum number of waiters to wake, across all leases of a shard. Additional callers poll.
 const WAITING_MAX: usize = 1024;
-/// How long a caller who is not woken waits before it asks again.
+/// Polling interval for callers that will not be woken.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The most leases of a shard.
+/// Maximum number of leases per shard.
 const LEASES_MAX: usize = 4096;
 
-/// What became of the wish for a lease.
+/// The result of requesting a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Claim {
-    /// The caller fills, under its number.
+    /// The caller holds the lease and should fill the key.
     Granted(Grant),
-    /// Another caller fills; until then at most.
+    /// Another caller holds the lease, at most until this time.
     Held(UnixTime),
-    /// There is no room for one lease more.
+    /// The lease limit or the memory budget is exhausted.
     NoRoom,
 }
 
-/// A lease, as every copy of its slot has it.
+/// The replicated state of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// What its holder is known by.
+    /// Token that identifies the holder.
     pub number: u64,
-    /// When its time is over.
+    /// Deadline of the lease.
     pub end: UnixTime,
-    /// The time to live of the fill, if its write names none.
+    /// Time to live for the fill, if the write does not specify one.
     pub ttl: Option<Duration>,
 }
 
-/// The lease has ended: its time is over, or its key was written or deleted.
+/// The error for a lease that has expired or whose key was written or deleted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaseLost;
 
@@ -67,40 +68,41 @@ struct Lease {
     waiting: Vec<Waker>,
 }
 
-/// The leases of a shard.
+/// The fill leases of a shard.
 #[derive(Debug)]
 pub struct Leases {
     rows: BTreeMap<(NamespaceId, u64), Lease>,
-    /// The last number given; grows with the clock, so that no number of a run before is given again.
+    /// The last token issued. Tokens follow the wall clock, so they are not reused after a restart.
     last: u64,
-    /// No lease ends before this.
+    /// Lower bound on the deadlines of all leases.
     first_end: UnixTime,
-    /// The wakers of all leases.
+    /// Total number of wakers across all leases.
     waiting: usize,
     budget: Arc<Budget>,
 }
 
 impl Leases {
-    /// No leases, charged to `budget` when they come.
+    /// Creates an empty table whose leases are charged to `budget`.
     #[must_use]
     pub fn new(budget: Arc<Budget>) -> Self {
         Self { rows: BTreeMap::new(), last: 0, first_end: UnixTime(u64::MAX), waiting: 0, budget }
     }
 
-    /// Whether there is no lease.
+    /// Returns whether there are no leases.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// The number of leases, those included whose end was not noticed yet.
+    /// Returns the number of leases, including expired ones that have not been removed yet.
     #[must_use]
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Gives the lease of a key to the caller, for `within`, unless somebody has it.
+    /// Grants the caller the lease on a key for the duration `within`, unless another caller holds
+    /// it.
     pub fn claim(
         &mut self,
         (namespace, at): (NamespaceId, KeyHash),
@@ -118,7 +120,8 @@ impl Leases {
         if self.keep((namespace, at), grant) { Claim::Granted(grant) } else { Claim::NoRoom }
     }
 
-    /// Takes a lease as it was given, in place of any other of its key. False: there is no room, and the key has none.
+    /// Stores a granted lease, replacing any other lease on the key. Returns false if there is no
+    /// capacity, which leaves the key without a lease.
     pub fn keep(&mut self, (namespace, at): (NamespaceId, KeyHash), grant: Grant) -> bool {
         self.remove((namespace, at.hash));
         if self.rows.len() >= LEASES_MAX || !self.budget.charge(CHARGE) {
@@ -131,23 +134,23 @@ impl Leases {
         true
     }
 
-    /// Whether a key of a namespace has one.
+    /// Returns whether any key in `namespace` has a lease.
     #[must_use]
     pub fn has(&self, namespace: NamespaceId) -> bool {
         self.rows.keys().any(|&(of, _)| of == namespace)
     }
 
-    /// The leases of a slot: namespace, hash of the key, and terms.
+    /// Returns the namespace, key hash and grant of every lease in `slot`.
     pub fn of_slot(&self, slot: Slot) -> impl Iterator<Item = (NamespaceId, u64, Grant)> + '_ {
         let rows = self.rows.iter().filter(move |(_, lease)| lease.slot == slot);
         rows.map(|(&(namespace, hash), lease)| (namespace, hash, lease.grant))
     }
 
-    /// The time to live that a fill under this lease gets when it names none.
+    /// Validates lease `number` and returns the default time to live for its fill.
     ///
     /// # Errors
     ///
-    /// When there is no such lease any more.
+    /// [`LeaseLost`] if the lease has ended.
     pub fn terms(
         &self,
         (namespace, at): (NamespaceId, KeyHash),
@@ -159,8 +162,11 @@ impl Leases {
         if held == number && end > now.unix() { Ok(ttl) } else { Err(LeaseLost) }
     }
 
-    /// Has `waker` woken when the lease of a key ends otherwise than by its time; when to ask again in any case: when its
-    /// time is over, or soon, if too many wait already to wake one more. `None`: there is no lease.
+    /// Registers `waker` to be woken if the key's lease ends early, and returns when the caller
+    /// should retry at the latest.
+    ///
+    /// That time is the lease's deadline, or sooner if there are too many waiters to register
+    /// another. Returns `None` if the key has no lease.
     pub fn wait(
         &mut self,
         (namespace, at): (NamespaceId, KeyHash),
@@ -179,27 +185,27 @@ impl Leases {
         Some(end)
     }
 
-    /// Ends the lease of a key that was written or deleted; whether there was one.
+    /// Ends the lease on a key that was written or deleted. Returns whether there was one.
     pub fn end(&mut self, namespace: NamespaceId, hash: u64) -> bool {
         self.remove((namespace, hash))
     }
 
-    /// Ends the leases of a slot that was cleared.
+    /// Ends a namespace's leases in a slot that was cleared.
     pub fn end_slot(&mut self, namespace: NamespaceId, slot: Slot) {
         self.retain(|&(of, _), lease| of != namespace || lease.slot != slot);
     }
 
-    /// Ends all leases of a slot: what is known of it is void.
+    /// Ends all leases of a slot whose local state is no longer valid.
     pub fn forget_slot(&mut self, slot: Slot) {
         self.retain(|_, lease| lease.slot != slot);
     }
 
-    /// Ends the leases of a namespace.
+    /// Ends all leases of a namespace.
     pub fn end_namespace(&mut self, namespace: NamespaceId) {
         self.retain(|&(of, _), _| of != namespace);
     }
 
-    /// Gives up what is over.
+    /// Removes expired leases.
     pub fn tick(&mut self, now: Now) {
         if self.first_end > now.unix() {
             return;

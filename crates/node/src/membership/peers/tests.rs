@@ -1,4 +1,4 @@
-//! Facts about connections that are not open yet.
+//! Tests of connection setup and queueing.
 
 use ringhold_cluster::map::command::Command;
 use ringhold_cluster::map::node::{Announcement, NodeName};
@@ -12,7 +12,7 @@ fn name(text: &str) -> NodeName {
     NodeName::new(text).expect("a name")
 }
 
-/// The process number `process` of node `b` registers.
+/// Registers incarnation `process` of node `b` at `address`.
 fn register(map: &mut Map, process: u32, address: &str) {
     let announced = Box::new(Announcement::of(process.into(), 2, address));
     let after = Incarnation(process - 1);
@@ -20,7 +20,7 @@ fn register(map: &mut Map, process: u32, address: &str) {
     map.apply(MapIdx(map.idx.0 + 1), 1, &[register]);
 }
 
-/// The founder `a`, and `b`, which is at `b:1`.
+/// Returns a map with the bootstrap node `a` and a node `b` at `b:1`.
 fn two_nodes() -> Map {
     let founding = Founding {
         cluster: ClusterId(1),
@@ -74,7 +74,7 @@ fn requests_and_answers_that_come_before_a_connection_are_all_sent_on_it() {
         let PeerOut::Send { frame, .. } = it else { return None };
         Some(&frame[..])
     });
-    // The first says who it is.
+    // The first frame is the hello.
     let expected = (0..count).map(usize::to_le_bytes);
     assert!(sent.skip(1).eq(expected.collect::<Vec<_>>().iter().map(|it| &it[..])));
 }

@@ -1,4 +1,4 @@
-//! Facts about content types.
+//! Tests of content type interning.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Facts about effects.
+//! Tests of effect encoding.
 
 use ringhold_types::prng::Prng;
 
@@ -78,7 +78,7 @@ fn what_was_changed_is_read_as_it_was() {
         check_glances(&bytes, &expected, seed);
         assert_eq!(read(&bytes), Ok((clock, expected.into())), "seed {seed}");
         for len in 0..bytes.len() {
-            // Cut short it is an operation of fewer changes, or none.
+            // A truncated effect is either invalid or decodes to a prefix of the changes.
             if let Ok((_, fewer)) = read(&bytes[..len]) {
                 let whole = read(&bytes).expect("it was read before").1;
                 assert!(whole.starts_with(&fewer) && fewer.len() < whole.len(), "seed {seed}");
@@ -87,7 +87,7 @@ fn what_was_changed_is_read_as_it_was() {
     }
 }
 
-/// What is told of an operation without reading all of it.
+/// Checks the functions that inspect an effect without fully decoding it.
 fn check_glances(bytes: &[u8], changes: &[Effect<'_>], seed: u64) {
     let hashes = HashSeed::new(seed);
     let first = changes.first().and_then(Effect::key).map(|it| (NamespaceId(0), hashes.hash(it)));
@@ -120,7 +120,7 @@ fn what_is_no_operation_is_refused() {
         read(&[0, 0, 0, 0, 0, 0, 0, 0, 9, 0]),
         Err(Malformed::Unknown { what: "change", tag: 9 })
     );
-    // A length that the bytes do not have.
+    // The key length exceeds the input.
     assert_eq!(
         read(&[&[0; 8][..], &[DELETE, 0, 0xFF, 0xFF, 0x7F, 1]].concat()),
         Err(Malformed::Truncated)

@@ -1,4 +1,4 @@
-//! Facts about fill leases.
+//! Tests of fill leases.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Wake;
@@ -9,7 +9,7 @@ use ringhold_types::time::Instant;
 
 use super::*;
 
-/// Counts how often it is woken.
+/// A waker that counts its wake-ups.
 #[derive(Default)]
 struct Bell(AtomicUsize);
 
@@ -35,7 +35,7 @@ fn those_who_wait_are_woken_and_one_too_many_asks_again_soon() {
     for (number, bell) in first.iter().enumerate() {
         let key = place(if number % 2 == 0 { b"a" } else { b"b" });
         let waker = Waker::from(Arc::clone(bell));
-        // Who asks twice is woken once.
+        // A caller that registers twice is woken once.
         assert_eq!(leases.wait(key, now, &waker), Some(end));
         assert_eq!(leases.wait(key, now, &waker), Some(end));
     }
@@ -47,7 +47,7 @@ fn those_who_wait_are_woken_and_one_too_many_asks_again_soon() {
     };
     assert_eq!(woken(first), WAITING_MAX / 2);
     assert_eq!(woken(std::slice::from_ref(last)), 0);
-    // There is room again.
+    // Ending the lease freed capacity for more waiters.
     assert_eq!(leases.wait(place(b"b"), now, &waker), Some(end));
     leases.end_namespace(NamespaceId::DEFAULT);
     assert_eq!(woken(&bells), WAITING_MAX + 1);
