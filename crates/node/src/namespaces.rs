@@ -314,7 +314,7 @@ mod tests {
             settings: Settings::STANDARD,
             slots: SLOTS,
         };
-        let name = NodeName::new("a").expect("a name");
+        let name = NodeName::new("a").expect("the name is valid");
         let map = Map::founded(founding, name, Announcement::of(1, 1, "127.0.0.1:1"));
         let all = Namespaces::default();
         all.follow(&map);
@@ -329,19 +329,19 @@ mod tests {
         assert_eq!(databases, (Some(NamespaceId(15)), None));
         let ttl = Some(Duration::from_secs(5));
         world.put("tenant", Some(5000));
-        let made = world.all.id_of("tenant").expect("it was made");
+        let made = world.all.id_of("tenant").expect("the namespace was created");
         assert!(made == NamespaceId(16) && world.all.default_ttl(made) == ttl);
         world.put("tenant", None);
         assert!(world.all.id_of("tenant") == Some(made) && world.all.default_ttl(made).is_none());
         world.put("db3", Some(5000));
         assert_eq!(world.all.default_ttl(NamespaceId(3)), ttl);
-        let changed = world.all.set_evicted(NamespaceId(3), false).expect("it was evicted");
+        let changed = world.all.set_evicted(NamespaceId(3), false).expect("eviction was enabled");
         let terms = Terms { default_ttl: ttl, is_evicted: false, ..Terms::default() };
-        assert_eq!(changed.terms, terms, "and nothing else");
+        assert_eq!(changed.terms, terms, "other settings are unchanged");
         assert_eq!(world.all.set_evicted(NamespaceId(3), false), None);
         assert!(!world.all.has_gone() && !world.all.is_gone(NamespaceId(17)));
         world.decide(&Command::DropNamespace { namespace: made });
-        assert_eq!(world.all.get("db3").map(|row| row.terms), Some(terms), "it was not touched");
+        assert_eq!(world.all.get("db3").map(|row| row.terms), Some(terms), "other namespaces are unchanged");
         assert!(world.all.is_gone(made) && world.all.has_gone());
         world.put("tenant", None);
         assert_eq!(world.all.id_of("tenant"), Some(NamespaceId(17)));
@@ -361,6 +361,6 @@ mod tests {
             world.all.id_of(&name).is_none().then(|| world.all.check_new(&name))
         });
         assert_eq!(refused, Some(Err(NamespaceError::TooMany)));
-        assert_eq!(world.all.check_new("n0"), Ok(()), "it is there");
+        assert_eq!(world.all.check_new("n0"), Ok(()), "an existing name is accepted");
     }
 }

@@ -81,7 +81,7 @@ fn parse_hexadecimal(text: &str) -> Option<f64> {
         }
     }
     exponent -= 4 * i64::try_from(fraction.len()).ok()?;
-    #[expect(clippy::cast_precision_loss, reason = "this rounds to the nearest")]
+    #[expect(clippy::cast_precision_loss, reason = "rounding to the nearest float is intended")]
     let number = mantissa as f64;
     // Scale in two steps, because the power of two may be out of range even if the product is not.
     let exponent = i32::try_from(exponent.clamp(-2000, 2000)).ok()?;

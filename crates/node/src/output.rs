@@ -43,7 +43,7 @@ impl Date {
         self.second = second;
         self.line.clear();
         let date = HttpDate::from(std::time::UNIX_EPOCH + Duration::from_secs(second));
-        write!(self.line, "date: {date}\r\n").expect("a string takes all");
+        write!(self.line, "date: {date}\r\n").expect("writing to a String cannot fail");
     }
 }
 

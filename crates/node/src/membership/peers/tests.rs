@@ -9,7 +9,7 @@ use ringhold_types::slot::SLOTS;
 use super::*;
 
 fn name(text: &str) -> NodeName {
-    NodeName::new(text).expect("a name")
+    NodeName::new(text).expect("the name is valid")
 }
 
 /// Registers incarnation `process` of node `b` at `address`.
@@ -47,8 +47,8 @@ fn who_has_moved_is_dialled_where_it_is_though_it_spoke_before_the_map_told_of_i
             Some((connection, address.to_string()))
         })
     };
-    let (connection, address) = dialled(&mut peers, Instant(1), &map).expect("it dials");
-    assert_eq!(address, "b:1", "nothing else is known");
+    let (connection, address) = dialled(&mut peers, Instant(1), &map).expect("a connection is attempted");
+    assert_eq!(address, "b:1", "the map has only the old address");
     peers.refused(Instant(1), connection, &mut Vec::new());
     register(&mut map, 2, "b:2");
     peers.set_map(Some(FOUNDER), &map, &mut Vec::new());
@@ -59,7 +59,7 @@ fn who_has_moved_is_dialled_where_it_is_though_it_spoke_before_the_map_told_of_i
 #[test]
 fn requests_and_answers_that_come_before_a_connection_are_all_sent_on_it() {
     let map = two_nodes();
-    let other = map.members().last().expect("it is registered");
+    let other = map.members().last().expect("the node is registered");
     let mut peers = Peers::new((1, RaftId(1)), Vec::new(), 1 << 32);
     let (mut out, now) = (Vec::new(), Instant(1));
     peers.set_map(Some(FOUNDER), &map, &mut out);
@@ -67,7 +67,7 @@ fn requests_and_answers_that_come_before_a_connection_are_all_sent_on_it() {
     for number in 0..count {
         peers.send_request(now, (other, number.to_le_bytes().to_vec()), &map, &mut out);
     }
-    let [PeerOut::Connect { connection, .. }] = out[..] else { panic!("it dials: {out:?}") };
+    let [PeerOut::Connect { connection, .. }] = out[..] else { panic!("expected one connection attempt: {out:?}") };
     out.clear();
     peers.opened(now, connection, &mut out);
     let sent = out.iter().filter_map(|it| {

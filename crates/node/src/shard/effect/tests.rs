@@ -18,7 +18,7 @@ fn deadlines_of(prng: &mut Prng) -> Deadlines {
 #[test]
 fn what_was_changed_is_read_as_it_was() {
     let types = ContentTypes::default();
-    let known = types.keep(Some(b"text/css"), Some(b"br")).expect("it is short");
+    let known = types.keep(Some(b"text/css"), Some(b"br")).expect("the content type is short enough");
     for seed in 0..200 {
         let mut prng = Prng::new(seed);
         let clock = UnixTime(prng.below(1 << 42));
@@ -32,8 +32,8 @@ fn what_was_changed_is_read_as_it_was() {
             let (namespace, deadlines) =
                 (NamespaceId(u16::try_from(number).expect("few") * 5), deadlines[number]);
             let version = Version(prng.below(VERSION_MAX.0));
-            let kind = u8::try_from(prng.below(15)).expect("it is below 15");
-            let client_flags = u32::try_from(prng.below(1 << 32)).expect("it is below 2^32");
+            let kind = u8::try_from(prng.below(15)).expect("the kind fits in a u8");
+            let client_flags = u32::try_from(prng.below(1 << 32)).expect("the flags fit in a u32");
             let is_typed = prng.chance(1, 2);
             let (change, effect) = match prng.below(6) {
                 0 => {
@@ -80,7 +80,7 @@ fn what_was_changed_is_read_as_it_was() {
         for len in 0..bytes.len() {
             // A truncated effect is either invalid or decodes to a prefix of the changes.
             if let Ok((_, fewer)) = read(&bytes[..len]) {
-                let whole = read(&bytes).expect("it was read before").1;
+                let whole = read(&bytes).expect("the complete effect decodes").1;
                 assert!(whole.starts_with(&fewer) && fewer.len() < whole.len(), "seed {seed}");
             }
         }

@@ -22,7 +22,7 @@ impl Wake for Bell {
 #[test]
 fn those_who_wait_are_woken_and_one_too_many_asks_again_soon() {
     let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
-    let mut leases = Leases::new(Budget::new(&Geometry::new(&config).expect("it can be divided")));
+    let mut leases = Leases::new(Budget::new(&Geometry::new(&config).expect("the memory limit is valid")));
     let now = Now { instant: Instant(1), unix_micros: 1_800_000_000_000_000 };
     let place = |name: &[u8]| (NamespaceId::DEFAULT, HashSeed::new(7).key(name));
     let within = Duration::from_secs(5);
@@ -31,7 +31,7 @@ fn those_who_wait_are_woken_and_one_too_many_asks_again_soon() {
         assert!(matches!(leases.claim(key, now, within, None), Claim::Granted(_)));
     }
     let bells: Vec<_> = (0..=WAITING_MAX).map(|_| Arc::new(Bell::default())).collect();
-    let (last, first) = bells.split_last().expect("there are some");
+    let (last, first) = bells.split_last().expect("the list is not empty");
     for (number, bell) in first.iter().enumerate() {
         let key = place(if number % 2 == 0 { b"a" } else { b"b" });
         let waker = Waker::from(Arc::clone(bell));
