@@ -1,13 +1,17 @@
-//! What was changed in a node's slots lately, for clients that keep values.
+//! Tracks recent changes to a node's slots, so that clients can invalidate their near caches.
 //!
-//! A client asks again and again. Each question has a number, greater than those that the node was asked before, and a change is marked with the last one
-//! that its shard has seen. So a client that names its last question is told all that was changed since: what has that mark or a greater one. Keys are told by
-//! [`PARTS`] of their slot, so the marks of a shard have one size, however much is written, and no change is ever pushed out by others.
+//! Clients poll for changes. The node numbers the polls in increasing order, and each shard marks a
+//! change with the latest poll number that it has seen. A client passes the number of its previous
+//! poll and receives every change with that mark or a higher one. Changes are tracked per slot in
+//! [`PARTS`] groups of keys, so a shard's marks have a fixed size regardless of the write rate, and
+//! no change is ever dropped.
 //!
-//! A slot that the node begins to serve counts as changed: what happened to it elsewhere is not known here. So what is not told, of a slot that is
-//! [`served`](News::served), is as it was when the client asked last.
+//! A slot counts as changed when the node starts serving it, because the node has not seen the
+//! changes made elsewhere. Any unreported part of a [served](Invalidations::served) slot is
+//! therefore unchanged since the client's previous poll.
 //!
-//! Marks are made only while somebody asks. Who asked too long ago, or another process, is told that there is a gap, and that everything may have been changed.
+//! Changes are tracked only while clients poll. If a client's previous poll is too old or went to
+//! another process, the reply reports a gap, meaning that everything may have changed.
 
 #[cfg(test)]
 mod tests;
@@ -26,14 +30,15 @@ use ringhold_types::time::{Duration, Instant, Now};
 
 use crate::shard::access::ShardLocks;
 
-/// The parts of a slot, by which its keys are told; a mask of them is a byte.
+/// Number of parts into which a slot's keys are divided. A set of parts fits in one byte.
 pub const PARTS: usize = 8;
-/// Marks are made for so long after a question.
+/// How long changes are tracked after the last poll.
 pub const ASKED_WITHIN: Duration = Duration::from_secs(10);
-/// What an answer begins with.
+/// Format version, the first byte of an encoded reply.
 const FORMAT: u8 = 1;
 
-/// The part of its slot that a key is in: the first three bits of its 32-bit FNV-1a hash.
+/// Returns the part of its slot that `key` belongs to: the top three bits of its 32-bit FNV-1a
+/// hash.
 #[inline]
 #[must_use]
 pub fn part_of(key: &[u8]) -> usize {
@@ -43,7 +48,7 @@ pub fn part_of(key: &[u8]) -> usize {
     (hash >> 29) as usize
 }
 
-/// A question that a node was asked: where the next one goes on.
+/// Identifies a poll. The client passes it to the next poll to resume from there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Position {
     process: u64,
@@ -56,7 +61,7 @@ impl fmt::Display for Position {
     }
 }
 
-/// Text that is no [`Position`].
+/// The error for text that is not a valid [`Position`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NoPosition;
 
@@ -70,18 +75,18 @@ impl FromStr for Position {
     }
 }
 
-/// What a client is told.
+/// The reply to an invalidation poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Invalidations {
-    /// The cluster that the node is a member of. What others serve says nothing of its keys.
+    /// The node's cluster. A reply from one cluster says nothing about the keys of another.
     pub cluster: ClusterId,
-    /// What to name in the next question.
+    /// The position to pass to the next poll.
     pub next: Position,
-    /// Whether the question before is not known here: everything counts as changed.
+    /// Whether the previous poll is unknown to this node, so that everything counts as changed.
     pub is_gap: bool,
-    /// The slots that the node serves now.
+    /// The slots that the node currently serves.
     pub served: SlotSet,
-    /// In which slots something was changed since the question before, and in which parts of each.
+    /// The slots changed since the previous poll, each with a bit mask of its changed parts.
     pub changed: Vec<(Slot, u8)>,
 }
 
@@ -126,7 +131,7 @@ impl Decode for Invalidations {
     }
 }
 
-/// The questions that a process was asked.
+/// Numbers and serves the invalidation polls of one process.
 #[derive(Debug)]
 pub struct Questions {
     process: u64,
@@ -134,13 +139,15 @@ pub struct Questions {
 }
 
 impl Questions {
-    /// None yet; `process` is a random number, by which this process is told from others.
+    /// Creates the counter. `process` is a random number that distinguishes this process from
+    /// others.
     #[must_use]
     pub const fn new(process: u64) -> Self {
         Self { process, last: AtomicU64::new(0) }
     }
 
-    /// Answers a client of a member of `cluster` whose question before was `since`, if it had one. `now` was read after this one came.
+    /// Serves a poll on a member of `cluster`. `since` is the client's previous position, if any.
+    /// `now` must have been read after the poll arrived.
     pub fn answer(
         &self,
         (cells, cluster): (&impl ShardLocks, ClusterId),
@@ -160,23 +167,23 @@ impl Questions {
     }
 }
 
-/// The marks of one shard.
+/// The change marks of one shard.
 #[derive(Debug)]
 pub(crate) struct Marks {
-    /// The last question that this shard has seen.
+    /// Number of the latest poll that this shard has seen.
     last: u64,
-    /// The first one.
+    /// Number of the poll with which tracking started.
     first: u64,
     asked_at: Instant,
-    /// Those of the parts of each slot; index: slot number / shards.
+    /// Mark of each part of each slot, indexed by slot number / shard count.
     parts: Box<[[u64; PARTS]]>,
-    /// The greatest of each slot: most of them are all that is looked at.
+    /// Highest mark of each slot, so that unchanged slots can be skipped quickly.
     slots: Box<[u64]>,
     shards_log2: u32,
 }
 
 impl Marks {
-    /// Those of a shard with so many slots, of which nothing is known before question `number`.
+    /// Creates the marks for a shard with `slots` slots. Tracking starts at poll `number`.
     pub(crate) fn new(slots: usize, shards_log2: u32, number: u64) -> Self {
         Self {
             last: number,
@@ -188,23 +195,23 @@ impl Marks {
         }
     }
 
-    /// Notes a question.
+    /// Records a poll.
     pub(crate) fn ask(&mut self, number: u64, now: Instant) {
         self.last = self.last.max(number);
         self.asked_at = now;
     }
 
-    /// Whether nobody asks any longer.
+    /// Returns whether clients have stopped polling.
     pub(crate) fn is_over(&self, now: Instant) -> bool {
         now.since(self.asked_at) > ASKED_WITHIN
     }
 
-    /// Whether changes since that question may be missing.
+    /// Returns whether changes since poll `since` may have been missed.
     pub(crate) fn is_gap(&self, since: u64) -> bool {
         since < self.first
     }
 
-    /// The parts of a slot that were changed since a question.
+    /// Returns the bit mask of the parts of `slot` that changed since poll `since`.
     #[inline]
     pub(crate) fn changed(&self, slot: Slot, since: u64) -> u8 {
         let idx = slot.index() >> self.shards_log2;
@@ -215,7 +222,8 @@ impl Marks {
         (0..PARTS).fold(0, |parts, part| parts | u8::from(marks[part] >= since) << part)
     }
 
-    /// Notes a change of a slot's keys. Most nodes are never asked: the way of a write is kept free of this.
+    /// Marks a change in `slot`. Never inlined, to keep the write path small on the many nodes that
+    /// are never polled.
     #[inline(never)]
     pub(crate) fn note(&mut self, slot: Slot, change: &Change<'_>) {
         if without(Rule::ChangesTold) {
@@ -235,21 +243,22 @@ impl Marks {
         }
     }
 
-    /// Notes that anything may have happened to a slot.
+    /// Marks all parts of `slot` as changed.
     pub(crate) fn note_slot(&mut self, slot: Slot) {
         let idx = slot.index() >> self.shards_log2;
         self.parts[idx] = [self.last; PARTS];
         self.slots[idx] = self.last;
     }
 
-    /// Notes that this member is something else to a slot: what others do there is not known here.
+    /// Marks `slot` as changed because this member's role in it changed, and changes made elsewhere
+    /// are not tracked here.
     pub(crate) fn note_role(&mut self, slot: Slot) {
         if !without(Rule::ServingTold) {
             self.note_slot(slot);
         }
     }
 
-    /// Notes that anything may have happened.
+    /// Marks all slots as changed.
     pub(crate) fn note_all(&mut self) {
         self.parts.fill([self.last; PARTS]);
         self.slots.fill(self.last);

@@ -1,7 +1,9 @@
-//! The copies of a shard's slots: what this member executes is told to those that follow, and what it follows is done here.
+//! Replication of a shard's slots: operations executed here are sent to the backups, and operations
+//! from other primaries are applied here.
 //!
-//! The order of a slot is [`Replicas`]'; the data is the engine's. While an operation of another member is done, the engine
-//! removes nothing on its own: room is made beforehand, by operations of this member's own slots.
+//! [`Replicas`] orders each slot's operations, and the storage engine holds the data. The engine
+//! never removes entries on its own while it applies another member's operation. Memory is freed
+//! beforehand, by operations on this member's own slots.
 
 mod admission;
 mod memory;
@@ -36,67 +38,73 @@ use crate::shard::content_types::ContentTypes;
 use crate::shard::effect::{self, Effect, Plain, VERSION_MAX, Writer};
 use crate::shard::fill_leases::Grant;
 
-/// Bytes of entries that one step of a walk over a slot hands out, but always whole groups of equal fragment.
+/// Bytes of entries that one step of a slot scan emits. Entries with the same hash fragment are
+/// never split across steps.
 const SCAN_STEP_LEN: usize = 16 * 1024;
-/// Entries that travel together have so many bytes, and the last of them may have more.
+/// Target size in bytes of a transfer part. The last entry may exceed it.
 const PART_LEN: usize = 4 * 1024;
-/// Operations that wait for their commit take at most one part in so many of the memory.
+/// Uncommitted operations may use at most 1/n of the memory limit.
 const TAILS_PART: u64 = 16;
-/// And at most so many bytes of one shard.
+/// Maximum bytes of uncommitted operations per shard.
 const TAILS_LEN_MAX: usize = 4 << 20;
-/// A slot's clock that is ahead of the node's loses one part in so many of the time that passes: it never goes back.
+/// A slot clock that is ahead of the node's runs slower by 1/n until the two agree, so it never
+/// goes backward.
 const SLEW_PART: u64 = 100;
-/// The clocks of two nodes drift apart by at most one part in so many: the rate of each is off by 4 %, and 3 % are slewing.
+/// Two nodes' clocks drift apart by at most 1/n of the elapsed time: each may be off by 4%, plus 3%
+/// for slewing.
 const DRIFT_PART: u64 = 8;
-/// Between two looks at which clocks are ahead, in microseconds.
+/// Interval in microseconds at which the offsets of clocks that have caught up are removed.
 const CLEAR_EVERY_US: u64 = 1_000_000;
 
-/// The replication of a shard's slots.
+/// The replication state of a shard.
 #[derive(Debug)]
 pub(super) struct Copied {
     replicas: Replicas,
-    /// What it wants done.
+    /// Pending messages and events.
     out: Outbox,
-    /// The time of the present call.
+    /// Time of the current call.
     now: Instant,
-    /// The step that is being executed: its changes are one operation.
+    /// The step being executed, whose changes form one operation.
     step: Option<Step>,
     clocks: Clocks,
     content_types: Arc<ContentTypes>,
-    /// The namespaces that are not strict, and what they are.
+    /// The acknowledgment modes of all non-strict namespaces.
     modes: Vec<(NamespaceId, AckMode)>,
-    /// What an operation would have needed that found no room, in bytes; 0: none since.
+    /// Bytes needed by the last operation that was rejected for lack of memory, or 0.
     lacking: u64,
-    /// Whether room was looked for since the last tick.
+    /// Whether memory had to be freed since the last tick.
     is_crowded: bool,
-    /// How many entries had been evicted by then.
+    /// The eviction count at the last tick.
     evicted: u64,
-    /// What is charged for operations that wait for their commit, in bytes.
+    /// Bytes currently charged for uncommitted operations.
     tails_len: u64,
-    /// Of how many slots this member is the primary, and of how many it has a copy beside, by the map of this index.
+    /// A map index and, according to that map, the numbers of slots for which this member is the
+    /// primary and a backup.
     parts: (MapIdx, (u64, u64)),
 }
 
-/// The clocks of slots, in microseconds since 1970: each goes on when the slot gets another primary (section 6.6).
+/// Per-slot clocks in Unix microseconds, which continue across primary changes
+/// (docs/design/replication.md, section 6.6).
 ///
-/// It goes on where the earlier primary's would be now, neither behind (by more than a message takes) nor past it: entries
-/// with a short time to live must not die of a hand-over.
+/// A new primary continues from where the previous primary's clock would be now. It lags by at most
+/// the message delay and is never ahead, because a handover must not expire entries with a short
+/// time to live.
 #[derive(Debug)]
 struct Clocks {
-    /// How far the clock of a slot's other primary is ahead; index: slot number / shards.
+    /// Observed clock offset of each slot's remote primary, indexed by slot number / shard count.
     seen: Box<[Ahead]>,
-    /// None of them is further ahead.
+    /// Upper bound on the offsets in `seen`.
     furthest_seen: Ahead,
     shards_log2: u32,
-    /// The slots of this primary whose clocks are ahead of the node's, or were a moment ago.
+    /// Offsets of the local primary slots whose clocks are, or recently were, ahead of the node's.
     ahead: BTreeMap<Slot, Ahead>,
-    /// The one of them that is furthest ahead.
+    /// The largest offset in `ahead`.
     furthest: Ahead,
-    /// When those that were were taken out last, by the node's clock.
+    /// Node time at which `ahead` was last pruned.
     cleared_at: u64,
 }
 
-/// How far a slot's clock was ahead of the node's, and what the node's said then, in microseconds.
+/// How far a slot's clock was ahead of the node's (`by`) at node time `at`, both in microseconds.
 #[derive(Clone, Copy, Debug, Default)]
 struct Ahead {
     by: u64,
@@ -104,14 +112,14 @@ struct Ahead {
 }
 
 impl Ahead {
-    /// How far it is when the node's clock says `micros`.
+    /// Returns the offset that remains at node time `micros`, after slewing.
     fn left(self, micros: u64) -> u64 {
         self.by.saturating_sub(micros.saturating_sub(self.at) / SLEW_PART)
     }
 }
 
 impl Clocks {
-    /// What the clock of `slot` says when the node's says `micros`.
+    /// Returns the time of `slot` at node time `micros`.
     #[inline]
     fn of(&self, slot: Slot, micros: u64) -> u64 {
         if self.ahead.is_empty() {
@@ -120,7 +128,7 @@ impl Clocks {
         micros + self.ahead.get(&slot).map_or(0, |ahead| ahead.left(micros))
     }
 
-    /// Another primary of `slot` has told `clock_us` when the node's clock says `micros`.
+    /// Records that the remote primary of `slot` reported `clock_us` at node time `micros`.
     fn observe(&mut self, slot: Slot, clock_us: u64, micros: u64) {
         let by = clock_us.saturating_sub(micros);
         let furthest = self.furthest_seen.left(micros);
@@ -128,7 +136,8 @@ impl Clocks {
             return;
         }
         let seen = &mut self.seen[slot.index() >> self.shards_log2];
-        // One that was long on its way says less than what is known; but this node's clock may have caught up since.
+        // A delayed stamp understates the offset, so keep the known offset, less the possible drift
+        // since it was observed.
         let known = seen.by.saturating_sub(micros.saturating_sub(seen.at).div_ceil(DRIFT_PART));
         *seen = Ahead { by: by.max(known), at: micros };
         if by > furthest {
@@ -136,7 +145,8 @@ impl Clocks {
         }
     }
 
-    /// This member is primary of `slot` from now on: its clock goes on from the earlier one's.
+    /// Continues the clock of `slot` from the previous primary's, as this member becomes the
+    /// primary.
     fn take_over(&mut self, slot: Slot, micros: u64) {
         let by = self.seen[slot.index() >> self.shards_log2].left(micros);
         if micros + by > self.of(slot, micros) {
@@ -145,7 +155,8 @@ impl Clocks {
         }
     }
 
-    /// Takes out those that are ahead no longer, from time to time: after a node's death there are thousands.
+    /// Removes the offsets that have reached zero. This runs only periodically, because there are
+    /// thousands after a failover.
     fn tick(&mut self, micros: u64) {
         if micros.saturating_sub(self.cleared_at) >= CLEAR_EVERY_US {
             self.cleared_at = micros;
@@ -154,7 +165,7 @@ impl Clocks {
     }
 }
 
-/// Changes of one slot that happen together.
+/// Changes to one slot that are applied atomically.
 #[derive(Debug)]
 struct Step {
     slot: Slot,
@@ -163,7 +174,7 @@ struct Step {
     stamp: Stamp,
 }
 
-/// Which keys an operation changes.
+/// The keys that an operation changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Touched {
     None,
@@ -180,13 +191,13 @@ impl Touched {
         }
     }
 
-    /// As [`Executed`] has it.
+    /// Returns the representation used by [`Executed`], in which 0 stands for all keys.
     fn hash(self) -> u64 {
         if let Self::One(hash) = self { hash } else { 0 }
     }
 }
 
-/// What a key is called among the operations that wait: never 0.
+/// Returns the nonzero hash that identifies a key among the uncommitted operations.
 fn hash_of(hash: u64) -> u64 {
     hash | 1
 }
@@ -204,46 +215,46 @@ impl Copied {
         self.replicas.may_evict(slot, self.now)
     }
 
-    /// Whether this member is the primary of `slot`, in whatever phase.
+    /// Returns whether this member is the primary of `slot`, in any phase.
     #[inline]
     pub(super) fn is_primary(&self, slot: Slot) -> bool {
         matches!(self.replicas.role(slot), ReplicaRole::Primary(_))
     }
 
-    /// Whether what there is of a key may be told now, and need not wait.
+    /// Returns whether a read of this key can be answered immediately.
     #[inline]
     pub(super) fn tells_at_once(&self, at: KeyHash, now: Now) -> bool {
         self.replicas.may_tell(at.slot, now.instant, hash_of(at.hash))
     }
 
-    /// Whether no namespace has other promises than the strict ones.
+    /// Returns whether all namespaces are in strict mode.
     #[inline]
     pub(super) fn is_all_strict(&self) -> bool {
         self.modes.is_empty()
     }
 
-    /// The slots that this member may tell of.
+    /// Returns the slots for which this member may currently serve reads.
     pub(super) fn readable(&self, now: Instant) -> impl Iterator<Item = Slot> {
         self.replicas.readable(now)
     }
 
-    /// Notes that room was looked for.
+    /// Records that memory had to be freed.
     pub(super) fn note_crowded(&mut self) {
         self.is_crowded = true;
     }
 
-    /// Whether another member that has to have what is written to `slot` has hardly any room left.
+    /// Returns whether another member that must store the writes to `slot` is almost out of memory.
     pub(super) fn is_short_of_room(&self, slot: Slot) -> bool {
         self.replicas.is_short_of_room(slot)
     }
 
-    /// What the clock of `slot` says, in microseconds, when the node's says `micros`.
+    /// Returns the time of `slot` in microseconds at node time `micros`.
     #[inline]
     pub(super) fn clock_of(&self, slot: Slot, micros: u64) -> u64 {
         self.clocks.of(slot, micros)
     }
 
-    /// Takes a change that was made into the slot's order.
+    /// Appends a locally executed change to its slot's replication log.
     pub(super) fn append(
         &mut self,
         (namespace, slot): (NamespaceId, Slot),
@@ -263,14 +274,14 @@ impl Copied {
             Change::Clear => None,
         };
         let is_removal = matches!(change, Change::Expire { .. } | Change::Evict { .. });
-        // A hash that no key asks for.
+        // An even hash matches no key, so reads do not wait for the removal.
         let key = if is_removal && without(Rule::EvictionGate) { Some(2) } else { key };
         self.record((slot, key), stamp, |writer, content_types| {
             writer.change(namespace, change, version, content_types);
         });
     }
 
-    /// Takes a lease that was given into its slot's order.
+    /// Appends a granted fill lease to its slot's replication log.
     pub(super) fn append_lease(
         &mut self,
         (namespace, at): (NamespaceId, KeyHash),
@@ -283,7 +294,7 @@ impl Copied {
         }
     }
 
-    /// Writes a change to the operation of the present step, or to one of its own.
+    /// Adds a change to the current step's operation, or appends it as a separate operation.
     fn record(
         &mut self,
         (slot, key): (Slot, Option<u64>),
@@ -311,12 +322,13 @@ impl Copied {
 }
 
 impl ShardState {
-    /// Makes this shard's slots copies of a cluster's: from now on they are to this member what its views say.
+    /// Enables replication on this shard. From now on, the published views determine this member's
+    /// role in each slot.
     pub fn copy(&mut self, mut replicas: Replicas, content_types: Arc<ContentTypes>) {
         let share = self.shard.limit() / TAILS_PART / self.shard.count();
         replicas.bound_tails(usize::try_from(share).unwrap_or(usize::MAX).min(TAILS_LEN_MAX));
         let modes = admission::modes_of(&replicas.view().map);
-        // What is served here may be another cluster's now.
+        // Discard the change marks, since the shard may now belong to a different cluster.
         self.log.marks = None;
         self.log.order = Order::Copied(Box::new(Copied {
             replicas,
@@ -341,13 +353,13 @@ impl ShardState {
         }));
     }
 
-    /// The replication of its slots; `None`: the node is alone.
+    /// Returns the replication state of the shard's slots, or `None` on a standalone node.
     #[must_use]
     pub fn replicas(&self) -> Option<&Replicas> {
         self.copied().map(|copied| &copied.replicas)
     }
 
-    /// Has the processor fetch what it needs of the order of `slot`; see [`Replicas::fetch`].
+    /// Prefetches the replication state of `slot` into the CPU cache. See [`Replicas::fetch`].
     #[inline]
     pub(crate) fn fetch_order(&self, slot: Slot, may_write: bool) {
         match self.replicas() {
@@ -360,7 +372,7 @@ impl ShardState {
         }
     }
 
-    /// The rest, when that has come; see [`Replicas::fetch_more`].
+    /// Runs the second prefetch stage, once the first has completed. See [`Replicas::fetch_more`].
     #[inline]
     pub(crate) fn fetch_more_order(&self, slot: Slot) {
         if let Some(replicas) = self.replicas() {
@@ -376,12 +388,13 @@ impl ShardState {
         if let Order::Copied(copied) = &mut self.log.order { Some(copied) } else { None }
     }
 
-    /// What replication wants done, to be taken out; `None`: the node is alone.
+    /// Returns the pending replication outputs for the caller to drain, or `None` on a standalone
+    /// node.
     pub fn outbox(&mut self) -> Option<&mut Outbox> {
         self.copied_mut().map(|copied| &mut copied.out)
     }
 
-    /// Begins a step: the changes of `slot` until [`ShardState::end_step`] are one operation.
+    /// Begins a step. All changes to `slot` until [`ShardState::end_step`] form one operation.
     pub fn begin_step(&mut self, slot: Slot) {
         if let Some(copied) = self.copied_mut() {
             assert!(copied.step.is_none(), "one step is executed at a time");
@@ -390,7 +403,7 @@ impl ShardState {
         }
     }
 
-    /// Ends a step.
+    /// Ends the current step and appends its changes, if any, to the replication log.
     pub fn end_step(&mut self) {
         let Some(copied) = self.copied_mut() else { return };
         let Some(step) = copied.step.take() else { return };
@@ -399,7 +412,7 @@ impl ShardState {
         }
     }
 
-    /// Acts on a newer view.
+    /// Applies a newer view.
     pub fn set_view(&mut self, now: Now, view: Arc<View>) {
         self.with_copies(now, |replicas, store, out| {
             replicas.set_view(now.instant, view, store, out);
@@ -409,7 +422,8 @@ impl ShardState {
         }
     }
 
-    /// Takes messages of another member, in their order; each probe is of what its message changes first, if that was looked for.
+    /// Applies another member's messages in order. Each probe is the prefetched lookup, if any, of
+    /// the first key that its message changes.
     pub fn receive<'m>(
         &mut self,
         now: Now,
@@ -417,7 +431,8 @@ impl ShardState {
         mut messages: impl Iterator<Item = (&'m Message, &'m Probe)>,
     ) {
         loop {
-            // Room is made by operations of this member's own, which the shard takes only between those of others.
+            // Freeing memory creates local operations, which the shard can execute only between
+            // remote ones. So stop at a message that needs memory.
             let mut stopped_at = None;
             self.with_copies(now, |replicas, store, out| {
                 for (message, probe) in messages.by_ref() {
@@ -434,7 +449,8 @@ impl ShardState {
         }
     }
 
-    /// Does what time brings to its slots; see [`Replicas::tick`]. Returns how far the clock of one that it took over is ahead of the node's, at most.
+    /// Runs the replication timers (see [`Replicas::tick`]). Returns the largest amount by which
+    /// the clock of a slot that was taken over is ahead of the node's.
     pub fn tick_copies(&mut self, now: Now) -> Duration {
         self.with_copies(now, |replicas, store, out| replicas.tick(now.instant, store, out));
         self.ask_for_room();
@@ -443,27 +459,27 @@ impl ShardState {
         Duration::from_micros(copied.clocks.furthest.left(now.unix_micros))
     }
 
-    /// Whether slots are being given to others; see [`Replicas::transfer`].
+    /// Returns whether any slot is being transferred to another member. See [`Replicas::transfer`].
     #[must_use]
     pub fn is_transferring(&self) -> bool {
         self.replicas().is_some_and(Replicas::is_transferring)
     }
 
-    /// Sends data of slots to those that are being filled; see [`Replicas::transfer`].
+    /// Sends slot data to syncing replicas. See [`Replicas::transfer`].
     pub fn transfer(&mut self, now: Now, len_left: &mut isize) {
         self.with_copies(now, |replicas, store, out| {
             replicas.transfer(now.instant, len_left, store, out);
         });
     }
 
-    /// What is asked of the metadata now, added to `proposals`; see [`Replicas::propose`].
+    /// Adds this shard's pending metadata proposals to `proposals`. See [`Replicas::propose`].
     pub fn propose(&mut self, now: Now, additions: Additions, proposals: &mut Proposals) {
         if let Some(copied) = self.copied_mut() {
             copied.replicas.propose(now.instant, additions, proposals);
         }
     }
 
-    /// Sends what was executed since the last call.
+    /// Sends the operations executed since the last call.
     pub fn flush(&mut self, now: Now) {
         let Order::Copied(copied) = &mut self.log.order else { return };
         copied.replicas.flush(now.instant, &mut copied.out);
@@ -473,21 +489,23 @@ impl ShardState {
         }
     }
 
-    /// Takes a wish of the metadata leader about a slot, for its configuration `ver`.
+    /// Accepts a migration order from the metadata leader for version `ver` of a slot's
+    /// configuration.
     pub fn want(&mut self, slot: Slot, ver: MapIdx, want: Want) {
         if let Some(copied) = self.copied_mut() {
             copied.replicas.want(slot, ver, want);
         }
     }
 
-    /// A new connection to `member` took the place of one that broke.
+    /// Handles the replacement of a broken connection to `member`.
     pub fn reconnected(&mut self, now: Now, member: Member) {
         if let Some(copied) = self.copied_mut() {
             copied.replicas.reconnected(now.instant, member, &mut copied.out);
         }
     }
 
-    /// Calls `act` with the replication of the slots and their data.
+    /// Calls `act` with the replication state, the slot data and the outbox. Does nothing on a
+    /// standalone node.
     fn with_copies<'m>(
         &mut self,
         now: Now,
@@ -509,7 +527,8 @@ impl ShardState {
 
 #[cfg(test)]
 impl ShardState {
-    /// Has the clock of `slot` be ahead of the node's, as after a primary whose clock was.
+    /// Sets the clock of `slot` ahead of the node's, as if taken over from a primary with a fast
+    /// clock.
     pub(crate) fn put_ahead(&mut self, slot: Slot, now: Now, by_us: u64) {
         self.with_copies(now, |_, store, _| {
             store.observe(slot, Stamp { clock_us: now.unix_micros + by_us, version: 0 });
@@ -518,21 +537,22 @@ impl ShardState {
     }
 }
 
-/// The data of a shard's slots, as replication changes it.
+/// The [`SlotStore`] through which replication reads and modifies a shard's data.
 struct Copies<'a, 'm> {
     shard: &'a mut Shard,
     log: &'a mut CellLog,
     clocks: &'a mut Clocks,
     content_types: &'a ContentTypes,
     lacking: &'a mut u64,
-    /// Of the entry that is changed next, if it was looked for.
+    /// Prefetched lookup of the next entry to change, if any.
     probe: &'m Probe,
 }
 
 impl Copies<'_, '_> {
-    /// What `changes`, which travelled as `len` bytes, may take here in all.
+    /// Returns an upper bound on the memory needed to apply `changes`, whose encoding is `len`
+    /// bytes long.
     fn need_of(&self, slot: Slot, changes: &[Effect<'_>], len: usize) -> u64 {
-        // What most operations are, without the lists.
+        // Fast path for the common single put.
         if let [Effect::Put { namespace, .. }] = changes {
             let of_space = self.shard.need_of_space(*namespace);
             return self.shard.need_of_copies(slot, 1, len).saturating_add(of_space);
@@ -554,7 +574,7 @@ impl Copies<'_, '_> {
         spaces.fold(self.shard.need_of_copies(slot, written, len), u64::saturating_add)
     }
 
-    /// The entry that is written next has `version`.
+    /// Sets the version of the next entry to be written.
     fn apply_as(&mut self, version: Version) {
         if let Order::Applied(next) = &mut self.log.order {
             *next = version;
@@ -565,7 +585,7 @@ impl Copies<'_, '_> {
         &mut self.log.versions[slot.index() >> self.log.shards_log2]
     }
 
-    /// Hands out the fill leases of a slot, in one operation.
+    /// Emits the fill leases of `slot` as one operation.
     fn hand_out_leases(&self, slot: Slot, clock: UnixTime, emit: &mut dyn FnMut(EffectBytes)) {
         let mut writer = Writer::new(clock);
         for (namespace, hash, grant) in self.log.leases.of_slot(slot) {
@@ -576,7 +596,7 @@ impl Copies<'_, '_> {
         }
     }
 
-    /// Does one change. False: there is no room for it.
+    /// Applies one change. Returns false if there is not enough memory.
     fn change(&mut self, slot: Slot, clock: UnixTime, change: &Effect<'_>) -> bool {
         let (namespace, key) = match *change {
             Effect::Put { namespace, key, version, .. } => {
@@ -595,12 +615,13 @@ impl Copies<'_, '_> {
             }
             Effect::Reserve { .. } => return true,
             Effect::Lease { namespace, hash, grant } => {
-                // Without room for it here it will have ended when this member takes over: who fills asks again.
+                // If there is no capacity, the lease counts as ended after a failover to this
+                // member, and its holder requests a new one.
                 self.log.leases.keep((namespace, KeyHash { slot, hash }), grant);
                 return true;
             }
         };
-        // It was seen that the key is one of this slot.
+        // The caller has verified that the key belongs to this slot.
         let at = KeyHash { slot, hash: self.log.seed.hash(key) };
         if !self.log.leases.is_empty()
             && matches!(change, Effect::Put { .. } | Effect::Delete { .. })
@@ -629,9 +650,10 @@ impl Copies<'_, '_> {
         self.shard.update(namespace, key, at, clock, self.log, |_| decision).is_ok()
     }
 
-    /// Writes a plain value over one of the same length, if that is what `effect` does; false: nothing was done.
+    /// Fast path for a plain put that overwrites a value of the same length. Returns false, without
+    /// changing anything, in all other cases.
     fn replace(&mut self, slot: Slot, effect: &[u8]) -> bool {
-        // A write ends the lease to fill its key.
+        // A write must end the key's fill lease, which this path does not do.
         if self.probe.at().slot != slot || !self.log.leases.is_empty() {
             return false;
         }
@@ -660,17 +682,19 @@ impl SlotStore for Copies<'_, '_> {
         }
         let need = self.need_of(slot, &changes, effect.len());
         if need > 0 && !self.shard.has_room_for_copies(slot, need) {
-            // No room is enough where there are too many namespaces.
+            // `u64::MAX` means that there are too many namespaces, which freeing memory cannot fix.
             *self.lacking = if need < u64::MAX { need } else { 0 };
             return Err(Refused::NoRoom);
         }
         for (number, change) in changes.iter().enumerate() {
             if !self.change(slot, clock, change) {
-                // With room for all of them none but the first can fail; half an operation is no copy.
+                // Memory was checked for all changes, so only the first should fail. A partly
+                // applied operation invalidates the replica.
                 return Err(if number == 0 { Refused::NoRoom } else { Refused::Malformed });
             }
         }
-        // For the parts that follow: the room that was made for this one did not include it.
+        // Grow the table for the following parts only now, because the memory check for this part
+        // did not include it.
         if let [Effect::Reserve { namespace, entries }, .., Effect::Put { key, .. }] = changes[..] {
             self.shard.reserve(namespace, KeyHash { slot, hash: self.log.seed.hash(key) }, entries);
         }
@@ -717,7 +741,8 @@ impl SlotStore for Copies<'_, '_> {
             return None;
         };
         let from = if namespace == first { from } else { 0 };
-        // Some go together, since there are millions; few, since whoever gets them needs room for all of them at once.
+        // Batch the entries because there can be millions, but keep the parts small because the
+        // receiver needs memory for a whole part at once.
         let all = (namespace, self.shard.slot_stats(namespace, slot).entries);
         let mut part = None;
         let next = self.shard.scan(namespace, slot, from, SCAN_STEP_LEN, clock, |entry| {
@@ -754,7 +779,7 @@ impl SlotStore for Copies<'_, '_> {
     }
 }
 
-/// Where a walk over a slot goes on: the namespace and the fragment.
+/// Packs a namespace and a hash fragment into a scan cursor.
 fn cursor_of(namespace: NamespaceId, fragment: u32) -> u64 {
     u64::from(namespace.0) << 32 | u64::from(fragment)
 }

@@ -1,4 +1,4 @@
-//! Facts about what clients are told of changes.
+//! Tests of near-cache invalidation.
 
 use ringhold_cluster::codec::{Decode as _, Encode as _};
 use ringhold_cluster::map::ClusterId;
@@ -15,7 +15,7 @@ use crate::tests::{Bare, bare_cells, hash_seed};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// A node alone, a client that keeps values, and the time.
+/// A standalone node, a client with a near cache, and a clock.
 struct World {
     cells: Bare,
     questions: Questions,
@@ -50,7 +50,7 @@ impl World {
         self.change(key, Decision::Put(put));
     }
 
-    /// Asks, and learns from the answer at once.
+    /// Polls the node and applies the reply immediately.
     fn ask(&mut self) -> Invalidations {
         let news = self.questions.answer((&self.cells, ClusterId(1)), self.since, self.now);
         self.since = Some(news.next);
@@ -73,7 +73,8 @@ fn what_is_not_named_was_the_newest_when_the_node_was_asked() {
     });
     world.pass(SECOND);
     assert_eq!(world.age(&mine), Some(SECOND), "no news, no longer use");
-    // What was written before they were read is told after that: they are of no use, to be safe.
+    // Writes that preceded the reads are reported after them, so the values are conservatively
+    // discarded.
     let news = world.ask();
     assert!(!news.is_gap && news.served == SlotSet::all());
     assert_eq!(news.changed.len(), 2);
@@ -97,14 +98,15 @@ fn what_was_being_read_while_news_came_may_be_older_than_they_are() {
     let mut world = World::new();
     world.ask();
     let reading = world.freshness.read(b"k", world.now.instant);
-    // The answer has left the node; then comes a write, and the answer to the next question overtakes the one to the read.
+    // The read's reply has left the node. A write follows, and the next poll's reply overtakes the
+    // read's.
     world.put("k", None);
     world.ask();
     assert_eq!(world.age(&reading), None);
     let reading = world.freshness.read(b"k", world.now.instant);
     world.ask();
     assert!(world.age(&reading).is_some(), "whoever asks after the news is told the newest");
-    // This client's own writes count from their beginning to their end.
+    // The client's own writes invalidate values both when they start and when they finish.
     let writing = world.freshness.write(b"k");
     assert_eq!(world.age(&reading), None);
     let reading = world.freshness.read(b"k", world.now.instant);
@@ -112,7 +114,7 @@ fn what_was_being_read_while_news_came_may_be_older_than_they_are() {
     assert_eq!(world.age(&reading), None);
 }
 
-/// Each of them fails when its rule is taken out.
+/// The test must fail when its rule is disabled.
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_has_its_history() {
@@ -132,7 +134,7 @@ fn a_value_whose_time_is_over_is_not_confirmed_any_more() {
     let reading = world.freshness.read(b"k", world.now.instant).ending_after(2 * SECOND);
     for age in [0, 0, 1, 2] {
         world.pass(SECOND);
-        // Nobody looks at the entry, so it has not expired yet.
+        // The entry is never accessed, so the node has not expired it yet.
         assert!(world.ask().changed.is_empty());
         assert_eq!(world.age(&reading), Some(age * SECOND));
     }
@@ -150,7 +152,7 @@ fn everything_that_makes_a_read_answer_otherwise_is_a_change() {
     world.put("k", Some(SECOND));
     assert_eq!(changed(&mut world), 1);
     world.pass(2 * SECOND);
-    // Whoever looks at what has expired ends it first.
+    // Accessing an expired entry removes it first.
     world.change("k", Decision::Keep);
     assert_eq!(changed(&mut world), 1);
     world.put("k", None);
@@ -185,7 +187,7 @@ fn who_asked_too_long_ago_or_another_process_has_missed_something() {
     assert!(!world.ask().is_gap);
     world.questions = Questions::new(8);
     assert!(world.ask().is_gap, "another process knows nothing of it");
-    // A number that was never given is none of this process.
+    // A poll number that this process never issued also causes a gap.
     world.since = Some(Position { process: 8, number: 1000 });
     assert!(world.ask().is_gap);
 }

@@ -1,13 +1,14 @@
-//! When a request is executed where slots have copies, and when its reply leaves (sections 6.1, 6.4 and 12 of the design).
+//! Decides when a request on a replicated slot may execute and when its reply may be sent
+//! (docs/design/replication.md, sections 6.1, 6.4 and 12).
 //!
-//! | namespace | a write is told | a read is told |
+//! | Mode | A write is acknowledged | A read is answered |
 //! |---|---|---|
-//! | strict | when every in-sync copy has it | under read leases, once what it saw is committed |
-//! | relaxed | at once, while little of the slot is under way | at once |
-//! | confirm | as strict | when every in-sync copy has confirmed that this member is still the primary |
+//! | strict | when all in-sync replicas have it | under read leases, once its data is committed |
+//! | relaxed | immediately, unless replication lags | immediately |
+//! | confirm | as in strict mode | when all in-sync replicas have confirmed the primary |
 //!
-//! A read is confirmed by an operation that changes nothing: who acknowledges it follows this primary, after the read was
-//! asked for.
+//! A read is confirmed with a no-op operation. A replica that acknowledges the no-op still followed
+//! this primary after the read arrived.
 
 use ringhold_cluster::map::{AckMode, Map};
 use ringhold_cluster::replication::message::Stamp;
@@ -21,16 +22,18 @@ use super::super::{Key, ShardState};
 use super::{Copied, Touched, hash_of};
 use crate::shard::effect::Writer;
 
-/// What an operation touches that changes nothing: no key has this hash, and it is not that of all.
+/// Key hash of a no-op operation. It matches no key and differs from the value that stands for all
+/// keys.
 const TOUCHES_NOTHING: u64 = 2;
 
-/// The namespaces that are not strict, and what they are.
+/// Returns the acknowledgment modes of all non-strict namespaces.
 pub(super) fn modes_of(map: &Map) -> Vec<(NamespaceId, AckMode)> {
     map.acks().filter(|(_, ack)| *ack != AckMode::Strict).collect()
 }
 
 impl Copied {
-    /// When writes of a namespace are told; of `None`, several or an unknown one, as of a strict one.
+    /// Returns the acknowledgment mode of a namespace. `None`, which stands for several namespaces
+    /// or an unknown one, counts as strict.
     #[inline]
     fn ack_of(&self, namespace: Option<NamespaceId>) -> AckMode {
         if self.modes.is_empty() {
@@ -40,10 +43,10 @@ impl Copied {
         mode.map_or(AckMode::Strict, |(_, ack)| *ack)
     }
 
-    /// Whether what was looked up may have to be confirmed.
+    /// Returns whether a read in `namespace` may need confirmation.
     #[inline]
     pub(in crate::shard) fn confirms(&self, namespace: Option<NamespaceId>) -> bool {
-        // Of a namespace without a single entry here the number is not known.
+        // The id is unknown if the namespace has no entries here, so `None` matches any namespace.
         self.modes.iter().any(|(id, ack)| {
             *ack == AckMode::Confirm && namespace.is_none_or(|namespace| namespace == *id)
         })
@@ -51,21 +54,22 @@ impl Copied {
 }
 
 impl ShardState {
-    /// Whether a request that may write to `slot` may be executed at `now`.
+    /// Checks whether a request that may write to `slot` can execute at `now`.
     ///
     /// # Errors
     ///
-    /// [`Admission`]: why not, and what to do.
+    /// [`Admission`], which gives the reason and how to proceed.
     #[inline]
     pub fn may_write(&self, slot: Slot, now: Now) -> Result<(), Admission> {
         self.copied().map_or(Ok(()), |copied| copied.replicas.may_write(slot, now.instant))
     }
 
-    /// Whether a request that writes nothing may be evaluated for `slot` at `now`; `namespace`: where all its keys are.
+    /// Checks whether a read-only request on `slot` can execute at `now`. `namespace` is the
+    /// namespace of all its keys, if there is just one.
     ///
     /// # Errors
     ///
-    /// [`Admission`]: why not, and what to do.
+    /// [`Admission`], which gives the reason and how to proceed.
     #[inline]
     pub fn may_read(
         &self,
@@ -80,8 +84,11 @@ impl ShardState {
         }
     }
 
-    /// What a reply about these keys of one slot has to wait for; without keys, one about the whole slot. `namespace`: where
-    /// all of them are. `None`: it may leave.
+    /// Returns the operation that must commit before a reply about `keys` is sent, or `None` if it
+    /// can be sent now.
+    ///
+    /// Empty `keys` stand for the whole slot. `namespace` is the namespace of all the keys, if
+    /// there is just one.
     #[inline]
     #[must_use]
     pub fn gate(
@@ -106,8 +113,8 @@ impl ShardState {
         gate.filter(waits)
     }
 
-    /// Has the other copies of `slot` confirm that this member is its primary, if `namespace` wants that of what was just
-    /// read: the operation that they are to acknowledge.
+    /// In confirm mode, makes the other replicas of `slot` confirm that this member is still the
+    /// primary after a read. Returns the operation that they must acknowledge.
     pub fn confirm(&mut self, slot: Slot, namespace: Option<NamespaceId>, now: Now) -> Option<Seq> {
         self.log.begin(now);
         let clock_us = self.log.now_of(slot, now).unix_micros;
@@ -125,39 +132,41 @@ impl ShardState {
         (last > copied.replicas.commit(slot)).then_some(last)
     }
 
-    /// Whether what a probe finds has to be confirmed before it is told.
+    /// Returns whether the result of `probe` must be confirmed before it is returned to the client.
     #[inline]
     pub(in crate::shard) fn must_confirm(&self, copied: &Copied, probe: &Probe) -> bool {
         !copied.is_all_strict() && copied.confirms(self.shard.namespace_of(probe))
     }
 
-    /// Lends what was read of `slot`; see [`ringhold_cluster::replication::Replicas::lend`].
+    /// Grants a hot-key lease on a read of `slot`. See
+    /// [`ringhold_cluster::replication::Replicas::lend`].
     pub fn lend(&mut self, slot: Slot, now: Now) -> Option<Duration> {
         self.copied_mut()?.replicas.lend(slot, now.instant)
     }
 
-    /// Notes that a write waits for what is lent; see [`ringhold_cluster::replication::Replicas::recall`].
+    /// Records that a write is waiting for hot-key leases to end. See
+    /// [`ringhold_cluster::replication::Replicas::recall`].
     pub fn recall(&mut self, slot: Slot, now: Now, is_new: bool) {
         if let Some(copied) = self.copied_mut() {
             copied.replicas.recall(slot, now.instant, is_new);
         }
     }
 
-    /// Lends nothing while a command goes through all slots.
+    /// Stops granting hot-key leases while a command walks all slots.
     pub fn suspend_loans(&mut self, now: Now) {
         if let Some(copied) = self.copied_mut() {
             copied.replicas.suspend_loans(now.instant);
         }
     }
 
-    /// Has a reply wait for `gate`; see [`ringhold_cluster::replication::Replicas::wait`].
+    /// Queues a reply until `gate` commits. See [`ringhold_cluster::replication::Replicas::wait`].
     pub fn wait(&mut self, slot: Slot, gate: Seq, ticket: Ticket, is_write: bool) {
         if let Some(copied) = self.copied_mut() {
             copied.replicas.wait(slot, gate, (ticket, is_write), &mut copied.out);
         }
     }
 
-    /// Takes a reply that waits out of the queue. Whether it was there.
+    /// Removes a waiting reply from the queue and returns whether it was queued.
     pub fn give_up(&mut self, slot: Slot, ticket: Ticket) -> bool {
         self.copied_mut().is_some_and(|copied| copied.replicas.give_up(slot, ticket))
     }

@@ -1,9 +1,12 @@
-//! Room for what other members' operations bring (section 6.7 of the design).
+//! Frees memory for the operations that other members replicate to this one
+//! (docs/design/replication.md, section 6.7).
 //!
-//! A cache is full all the time, and a copy has to be written all the same. So a shard makes room before it takes a message:
-//! it evicts from the slots that it answers for, and that is always quick enough. If that were all, whose slots have few
-//! bytes would lose the rest to others: so a node whose own slots have much less than their part of a full memory names its
-//! oldest copies to their primaries, which evict those that nobody uses, each in its slot's order.
+//! A cache is normally full, yet a backup must accept every write. Before a shard applies a
+//! message, it therefore evicts entries from the slots that it is the primary of, which is always
+//! fast enough. On its own, this would let backup data crowd out a node's primary data. So when
+//! memory is full and the primary slots hold much less than their share, the node nominates its
+//! oldest backup entries to their primaries. The primaries evict the unused ones as ordinary
+//! replicated operations.
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -21,16 +24,20 @@ use super::super::ShardState;
 use super::Copies;
 use crate::shard::effect;
 
-/// Others are asked for room when the own slots have less than so many quarters of their part.
+/// Evictions are requested from other primaries when the local primary slots hold less than this
+/// many quarters of their share.
 const OWN_QUARTERS_MIN: u64 = 3;
-/// The most segments of a shard whose entries are named in one tick.
+/// Maximum number of segments per shard and tick whose entries are nominated for eviction.
 const SEGMENTS_NAMED_MAX: usize = 8;
-/// Evictions that a message is worth, beside one for each [`EVICTED_LEN_MIN`] bytes that it needs.
+/// Base number of eviction attempts per message. One more is allowed per [`EVICTED_LEN_MIN`] bytes
+/// needed.
 const EVICTIONS_MIN: u64 = 8;
-/// Bytes that an eviction brings at least, when much of what it looks at is kept.
+/// Bytes that one eviction is assumed to free at least, even if most entries that it examines are
+/// retained.
 const EVICTED_LEN_MIN: u64 = 4096;
 
-/// The most bytes that the operations of `message` take in `shard`; `None`: it has none.
+/// Returns an upper bound on the memory that the operations in `message` need in `shard`, or `None`
+/// if it has no operations.
 #[inline]
 fn need_of(shard: &Shard, message: &Message) -> Option<u64> {
     let (count, len) = if let Body::Replicate { operations, .. }
@@ -47,7 +54,7 @@ fn need_of(shard: &Shard, message: &Message) -> Option<u64> {
 }
 
 impl Copies<'_, '_> {
-    /// Whether `message` can be taken without evicting anything.
+    /// Returns whether `message` can be applied without evicting anything.
     #[inline]
     pub(super) fn is_ready_for(&self, message: &Message) -> bool {
         match need_of(self.shard, message) {
@@ -58,7 +65,7 @@ impl Copies<'_, '_> {
 }
 
 impl ShardState {
-    /// Takes a message that needs room, or asks for it.
+    /// Handles a message that needs memory to be freed first, or that requests evictions.
     pub(super) fn receive_with_room(&mut self, now: Now, from: Member, message: &Message) {
         if let Body::Room { entries } = &message.body {
             return self.give_room(now, (message.slot, from), entries);
@@ -69,7 +76,7 @@ impl ShardState {
         });
     }
 
-    /// Makes room for the operations of `message`.
+    /// Evicts entries until the operations in `message` fit, or the attempts are used up.
     fn make_room_for_copies(&mut self, now: Now, message: &Message) {
         let Some(need) = need_of(&self.shard, message) else { return };
         let need = need.max(self.copied_mut().map_or(0, |copied| mem::take(&mut copied.lacking)));
@@ -87,7 +94,7 @@ impl ShardState {
         }
     }
 
-    /// Asks others for room, if what they answer for has more than its part of a memory that is full.
+    /// Requests evictions from other primaries if memory is full and their data exceeds its share.
     pub(super) fn ask_for_room(&mut self) {
         let evicted = self.shard.work().evicted;
         let Some(copied) = self.copied_mut() else { return };
@@ -126,7 +133,7 @@ impl ShardState {
         }
     }
 
-    /// Evicts what `from`, who has a copy of `slot`, has no room for, unless it is in use.
+    /// Evicts the entries of `slot` that the replica `from` nominated, unless they are in use.
     fn give_room(&mut self, now: Now, (slot, from): (Slot, Member), named: &[Written]) {
         let Some(copied) = self.copied() else { return };
         let config = copied.replicas.view().map.slot(slot);
