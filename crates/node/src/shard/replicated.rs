@@ -397,7 +397,7 @@ impl ShardState {
     /// Begins a step. All changes to `slot` until [`ShardState::end_step`] form one operation.
     pub fn begin_step(&mut self, slot: Slot) {
         if let Some(copied) = self.copied_mut() {
-            assert!(copied.step.is_none(), "one step is executed at a time");
+            assert!(copied.step.is_none(), "steps must not be nested");
             let (touched, stamp) = (Touched::None, Stamp::default());
             copied.step = Some(Step { slot, writer: None, touched, stamp });
         }

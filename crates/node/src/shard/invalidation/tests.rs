@@ -33,14 +33,14 @@ impl World {
 
     fn pass(&mut self, time: Duration) {
         self.now.instant = self.now.instant.after(time);
-        self.now.unix_micros += u64::try_from(time.as_micros()).expect("a short time");
+        self.now.unix_micros += u64::try_from(time.as_micros()).expect("the duration fits in a u64");
     }
 
     fn change(&self, key: &str, decision: Decision<'_>) {
         let at = hash_seed().key(key.as_bytes());
         let key = Key { namespace: NamespaceId::DEFAULT, bytes: key.as_bytes(), at };
         let mut cell = self.cells.write(self.cells.shard_of(at.slot));
-        cell.update(key, self.now, |_| decision).expect("there is room");
+        cell.update(key, self.now, |_| decision).expect("enough memory is free");
     }
 
     fn put(&self, key: &str, ttl: Option<Duration>) {
@@ -66,13 +66,13 @@ impl World {
 #[test]
 fn what_is_not_named_was_the_newest_when_the_node_was_asked() {
     let mut world = World::new();
-    assert!(world.ask().is_gap, "nothing was known before");
+    assert!(world.ask().is_gap, "the first poll reports a gap");
     let [mine, other] = ["mine", "other"].map(|key| {
         world.put(key, None);
         world.freshness.read(key.as_bytes(), world.now.instant)
     });
     world.pass(SECOND);
-    assert_eq!(world.age(&mine), Some(SECOND), "no news, no longer use");
+    assert_eq!(world.age(&mine), Some(SECOND), "the value ages without polls");
     // Writes that preceded the reads are reported after them, so the values are conservatively
     // discarded.
     let news = world.ask();
@@ -105,7 +105,7 @@ fn what_was_being_read_while_news_came_may_be_older_than_they_are() {
     assert_eq!(world.age(&reading), None);
     let reading = world.freshness.read(b"k", world.now.instant);
     world.ask();
-    assert!(world.age(&reading).is_some(), "whoever asks after the news is told the newest");
+    assert!(world.age(&reading).is_some(), "a read after the invalidation is fresh");
     // The client's own writes invalidate values both when they start and when they finish.
     let writing = world.freshness.write(b"k");
     assert_eq!(world.age(&reading), None);
@@ -148,7 +148,7 @@ fn everything_that_makes_a_read_answer_otherwise_is_a_change() {
     world.put("k", Some(SECOND));
     assert_eq!(changed(&mut world), 1);
     world.change("k", Decision::Touch(Deadlines { hard: None, soft: None }));
-    assert_eq!(changed(&mut world), 1, "it may end sooner");
+    assert_eq!(changed(&mut world), 1, "a new deadline counts as a change");
     world.put("k", Some(SECOND));
     assert_eq!(changed(&mut world), 1);
     world.pass(2 * SECOND);
@@ -177,7 +177,7 @@ fn who_asked_too_long_ago_or_another_process_has_missed_something() {
         }
     };
     tick(&world);
-    assert!(!world.ask().is_gap, "marks are kept for so long");
+    assert!(!world.ask().is_gap, "marks are kept until the timeout");
     assert!(world.age(&reading).is_some());
     world.pass(ASKED_WITHIN + Duration::from_nanos(1));
     tick(&world);
@@ -186,7 +186,7 @@ fn who_asked_too_long_ago_or_another_process_has_missed_something() {
     assert_eq!(world.age(&reading), None);
     assert!(!world.ask().is_gap);
     world.questions = Questions::new(8);
-    assert!(world.ask().is_gap, "another process knows nothing of it");
+    assert!(world.ask().is_gap, "a position from another process causes a gap");
     // A poll number that this process never issued also causes a gap.
     world.since = Some(Position { process: 8, number: 1000 });
     assert!(world.ask().is_gap);
@@ -212,7 +212,7 @@ fn two_who_ask_in_turn_are_both_told() {
 #[test]
 fn news_are_read_as_they_were_written_and_nothing_else_is() {
     let mut prng = Prng::new(1);
-    let mut slot = || Slot::new(u16::try_from(prng.below(SLOTS.into())).expect("it fits"));
+    let mut slot = || Slot::new(u16::try_from(prng.below(SLOTS.into())).expect("the slot number fits in a u16"));
     let changed: Vec<(Slot, u8)> = (1..200).map(|parts| (slot().expect("one"), parts)).collect();
     let news = Invalidations {
         cluster: ClusterId(u128::MAX - 5),
@@ -227,7 +227,7 @@ fn news_are_read_as_they_were_written_and_nothing_else_is() {
         assert!(Invalidations::from_bytes(&bytes[..len]).is_err(), "{len}");
     }
     assert!(Invalidations::from_bytes(&[&*bytes, b"x"].concat()).is_err());
-    assert!(Invalidations::from_bytes(b"\x02").is_err(), "another form");
+    assert!(Invalidations::from_bytes(b"\x02").is_err(), "an unknown format version is rejected");
     assert_eq!(news.next.to_string().parse(), Ok(news.next));
     for text in ["", "1", "1-", "-", "x-1", "1-2-3"] {
         assert_eq!(text.parse::<Position>(), Err(NoPosition), "{text}");
