@@ -1,7 +1,8 @@
-//! What a node counts: one row of counters per worker, so that no two workers write the same cache line.
+//! Node statistics, with one row of counters per worker so that workers never write to the same
+//! cache line.
 //!
-//! A worker counts in plain numbers ([`Counts`]) while a turn runs and adds them to its row once at the turn's end.
-//! Whoever asks sums up the rows: the sum may lag by a turn, and never runs backwards.
+//! A worker counts in plain integers ([`Counts`]) during a batch and adds them to its row when the
+//! batch ends. Readers sum the rows, so a total may lag by one batch but never decreases.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,19 +11,19 @@ use ringhold_wire::resp::table::{COMMANDS, CommandId};
 
 use std::time::Duration;
 
-/// What is counted.
+/// A counted event or quantity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum Counter {
-    /// Connections that were let in.
+    /// Accepted connections.
     Connections,
-    /// Connections that were refused: there were too many.
+    /// Connections rejected because of the connection limit.
     ConnectionsRejected,
-    /// RESP commands that were executed or refused.
+    /// RESP commands that were executed or rejected.
     Commands,
-    /// HTTP requests that were answered.
+    /// HTTP requests that received a response.
     Requests,
-    /// RESP commands that were answered with an error.
+    /// RESP commands that returned an error.
     Errors,
     /// Keys that a read found.
     Hits,
@@ -32,7 +33,7 @@ pub enum Counter {
     BytesIn,
     /// Bytes sent to clients.
     BytesOut,
-    /// Reads of hot keys of other nodes that were answered here.
+    /// Reads of other nodes' hot keys that were served locally under a hot-key lease.
     Borrowed,
 }
 
@@ -40,9 +41,9 @@ pub enum Counter {
 const COUNTERS: usize = Counter::Borrowed as usize + 1;
 /// The number of commands.
 const COMMANDS_COUNT: usize = COMMANDS.len();
-/// What is counted by command: commands, and subcommands behind them.
+/// Number of per-command counters: all commands, followed by all subcommands.
 const CALLS: usize = COMMANDS_COUNT + subcommands_before(COMMANDS_COUNT);
-/// By command, where its subcommands begin.
+/// Index of each command's first subcommand counter.
 const SUBCOMMANDS: [usize; COMMANDS_COUNT] = {
     let mut starts = [0; COMMANDS_COUNT];
     let mut idx = 0;
@@ -53,7 +54,7 @@ const SUBCOMMANDS: [usize; COMMANDS_COUNT] = {
     starts
 };
 
-/// The number of subcommands of all commands before `idx`.
+/// Returns the total number of subcommands of the commands before `idx`.
 const fn subcommands_before(mut idx: usize) -> usize {
     let mut count = 0;
     while idx > 0 {
@@ -63,7 +64,7 @@ const fn subcommands_before(mut idx: usize) -> usize {
     count
 }
 
-/// The words that errors begin with; the last stands for all others.
+/// The error codes that are counted separately. The last one collects all others.
 const ERROR_CODES: [&str; 14] = [
     "ERR",
     "NOAUTH",
@@ -81,19 +82,20 @@ const ERROR_CODES: [&str; 14] = [
     "OTHER",
 ];
 
-/// What a call is counted as: a command, or one of its subcommands.
+/// Index of a command or subcommand in the call counters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CallId(usize);
 
 impl CallId {
-    /// A command that has no subcommands.
+    /// Returns the id of a command without subcommands.
     #[inline]
     #[must_use]
     pub const fn plain(command: CommandId) -> Self {
         Self(command as usize)
     }
 
-    /// A command, or that of its subcommands which `word` names.
+    /// Returns the id of the subcommand named `word`, or of `command` itself if it has no such
+    /// subcommand.
     #[must_use]
     pub fn of(command: CommandId, word: &[u8]) -> Self {
         let row = command.command();
@@ -106,33 +108,33 @@ impl CallId {
         }
     }
 
-    /// All of them, with their names.
+    /// Returns all counter indexes with their command names.
     fn all() -> impl Iterator<Item = (usize, &'static str)> {
         let subcommands = COMMANDS.iter().flat_map(|command| command.subcommands);
         COMMANDS.iter().chain(subcommands).map(|command| command.name).enumerate()
     }
 }
 
-/// Counts of one worker's present turn.
+/// One worker's counts for the current batch.
 #[derive(Clone, Debug)]
 pub struct Counts {
     counters: [u64; COUNTERS],
     calls: [u64; CALLS],
-    /// Calls that were refused before they were executed, and that failed; a turn with neither does not look here.
+    /// Counts of rejected and failed calls. They are skipped when flushing a batch that had none.
     refusals: Refusals<u64>,
     has_refusals: bool,
 }
 
-/// The counters at some time of a turn.
+/// A snapshot of the counters during a batch.
 #[derive(Debug)]
 pub(crate) struct Mark([u64; COUNTERS]);
 
-/// By command: calls that were refused before they were executed, and calls that failed.
+/// Per-command counts of calls that were rejected before execution and of calls that failed.
 #[derive(Clone, Debug)]
 struct Refusals<N> {
     rejected: [N; CALLS],
     failed: [N; CALLS],
-    /// Errors, by the word that they begin with.
+    /// Error counts by error code.
     errors: [N; ERROR_CODES.len()],
 }
 
@@ -145,7 +147,7 @@ impl Default for Counts {
 }
 
 impl Counts {
-    /// Counts `count` more.
+    /// Adds `count` to a counter.
     #[inline]
     pub fn add(&mut self, counter: Counter, count: u64) {
         self.counters[counter as usize] += count;
@@ -157,19 +159,20 @@ impl Counts {
         self.calls[idx] += count;
     }
 
-    /// What was counted of this in the present turn.
+    /// Returns a counter's value in the current batch.
     #[must_use]
     pub(crate) fn count(&self, counter: Counter) -> u64 {
         self.counters[counter as usize]
     }
 
-    /// What was counted so far, to go back to; calls and refusals are not in it.
+    /// Returns a snapshot to roll back to. It does not cover the per-command and per-error counts.
     #[must_use]
     pub(crate) fn mark(&self) -> Mark {
         Mark(self.counters)
     }
 
-    /// Forgets what was counted since `mark`, and one call of `call`.
+    /// Restores the counters from a snapshot and, if `call` is given, uncounts one call of that
+    /// command.
     pub(crate) fn go_back(&mut self, Mark(counters): Mark, call: Option<CallId>) {
         self.counters = counters;
         if let Some(CallId(idx)) = call {
@@ -177,7 +180,7 @@ impl Counts {
         }
     }
 
-    /// Counts an answer that is this error.
+    /// Counts an error reply with this text.
     pub fn error(&mut self, text: &str) {
         self.add(Counter::Errors, 1);
         self.has_refusals = true;
@@ -186,33 +189,34 @@ impl Counts {
         self.refusals.errors[idx.unwrap_or(ERROR_CODES.len() - 1)] += 1;
     }
 
-    /// Counts a command that was not executed: of too few words, before authentication.
+    /// Counts a command that was rejected before execution, for example for missing arguments or
+    /// authentication.
     pub fn rejected(&mut self, CallId(idx): CallId) {
         self.has_refusals = true;
         self.refusals.rejected[idx] += 1;
     }
 
-    /// Counts a call that ended in an error.
+    /// Counts a call that returned an error.
     pub fn failed(&mut self, CallId(idx): CallId) {
         self.has_refusals = true;
         self.refusals.failed[idx] += 1;
     }
 }
 
-/// What is counted of one command or subcommand.
+/// Call statistics of one command or subcommand.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Calls {
-    /// Its name; of a subcommand with that of its command, as `client|list`.
+    /// The command name. A subcommand includes its parent, as in `client|list`.
     pub name: &'static str,
-    /// How often it was executed, failures included.
+    /// Number of executions, including failed ones.
     pub calls: u64,
-    /// How often it was refused before that.
+    /// Number of calls rejected before execution.
     pub rejected: u64,
-    /// How often it failed.
+    /// Number of calls that failed.
     pub failed: u64,
 }
 
-/// The counters of a worker; on cache lines of its own.
+/// One worker's counters, aligned to their own cache lines.
 #[repr(align(128))]
 #[derive(Debug)]
 struct Row {
@@ -225,7 +229,7 @@ struct Row {
 #[derive(Debug)]
 pub struct Stats {
     rows: Box<[Row]>,
-    /// What is subtracted since the statistics were reset.
+    /// The totals at the last reset, which are subtracted from all readings.
     base: Row,
     commands: Rate,
     bytes_in: Rate,
@@ -233,10 +237,10 @@ pub struct Stats {
     sampled_at: AtomicU64,
 }
 
-/// How many samples the rate is the mean of, as in Redis.
+/// Number of samples that a rate is averaged over, the same as in Redis.
 const SAMPLES: usize = 16;
 
-/// How much more of something there is per second, from samples.
+/// A per-second rate, computed from periodic samples of a counter.
 #[derive(Debug, Default)]
 struct Rate {
     samples: [AtomicU64; SAMPLES],
@@ -245,7 +249,8 @@ struct Rate {
 }
 
 impl Rate {
-    /// Takes a sample: there were `count` so far, and the last sample was taken before `past`.
+    /// Takes a sample. `count` is the current total and `past` is the time since the previous
+    /// sample.
     fn sample(&self, count: u64, past: Duration) {
         let more = count.saturating_sub(self.last_count.swap(count, Ordering::Relaxed));
         let micros = u64::try_from(past.as_micros()).unwrap_or(u64::MAX).max(1);
@@ -256,14 +261,14 @@ impl Rate {
         }
     }
 
-    /// The mean of the last samples.
+    /// Returns the mean of the recent samples.
     fn mean(&self) -> u64 {
         let sum: u64 = self.samples.iter().map(|sample| sample.load(Ordering::Relaxed)).sum();
         sum / SAMPLES as u64
     }
 }
 
-/// Calls, refused ones, failed ones.
+/// Accessors for the executed, rejected and failed call counters.
 const BY_COMMAND: [fn(&Row) -> &[AtomicU64; CALLS]; 3] =
     [|row| &row.calls, |row| &row.refusals.rejected, |row| &row.refusals.failed];
 
@@ -282,7 +287,7 @@ impl Row {
 }
 
 impl Stats {
-    /// Counters for `workers` workers, at zero.
+    /// Creates zeroed counters for `workers` workers.
     #[must_use]
     pub fn new(workers: usize) -> Self {
         Self {
@@ -295,7 +300,7 @@ impl Stats {
         }
     }
 
-    /// Adds what worker `idx` counted, and sets `counts` to zero.
+    /// Adds `counts` to the row of worker `idx` and resets them to zero.
     pub fn take(&self, idx: usize, counts: &mut Counts) {
         let row = &self.rows[idx % self.rows.len()];
         hand_over(&mut counts.counters, &row.counters);
@@ -308,21 +313,22 @@ impl Stats {
         }
     }
 
-    /// Counts outside of a turn.
+    /// Adds to a counter outside of a batch.
     pub fn add(&self, idx: usize, counter: Counter, count: u64) {
-        // A division takes as long as all else here.
+        // Avoid the modulo where possible, since it would double the cost of this function.
         let row = self.rows.get(idx).unwrap_or_else(|| &self.rows[idx % self.rows.len()]);
         row.counters[counter as usize].fetch_add(count, Ordering::Relaxed);
     }
 
-    /// The node's count since the start, or since the last reset.
+    /// Returns a counter's total since the start or the last reset.
     #[must_use]
     pub fn total(&self, counter: Counter) -> u64 {
         let base = self.base.counters[counter as usize].load(Ordering::Relaxed);
         self.sum(counter).saturating_sub(base)
     }
 
-    /// The calls of each command that was called or refused since the start, or since the last reset.
+    /// Returns the statistics of every command that was called or rejected since the start or the
+    /// last reset.
     pub fn calls(&self) -> impl Iterator<Item = Calls> {
         CallId::all().filter_map(|(idx, name)| {
             let since = |of: fn(&Row) -> &[AtomicU64; CALLS]| {
@@ -335,7 +341,7 @@ impl Stats {
         })
     }
 
-    /// The words that errors began with since the start, or since the last reset, and how many did.
+    /// Returns each error code seen since the start or the last reset, with its count.
     pub fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
         ERROR_CODES.iter().enumerate().filter_map(|(idx, code)| {
             let base = self.base.refusals.errors[idx].load(Ordering::Relaxed);
@@ -344,7 +350,7 @@ impl Stats {
         })
     }
 
-    /// Begins to count anew.
+    /// Resets all reported totals to zero.
     pub fn reset(&self) {
         for (idx, base) in self.base.counters.iter().enumerate() {
             let sum = self.rows.iter().map(|row| row.counters[idx].load(Ordering::Relaxed)).sum();
@@ -360,7 +366,7 @@ impl Stats {
         }
     }
 
-    /// Takes a sample of what is told per second; to be called every 100 ms by one worker.
+    /// Samples the per-second rates. One worker must call this every 100 ms.
     pub fn sample(&self, now: Instant) {
         let past = now.since(Instant(self.sampled_at.swap(now.0, Ordering::Relaxed)));
         self.commands.sample(self.sum(Counter::Commands) + self.sum(Counter::Requests), past);
@@ -368,19 +374,19 @@ impl Stats {
         self.bytes_out.sample(self.sum(Counter::BytesOut), past);
     }
 
-    /// The commands and requests per second, of late.
+    /// Returns the recent rate of RESP commands and HTTP requests per second.
     #[must_use]
     pub fn commands_per_second(&self) -> u64 {
         self.commands.mean()
     }
 
-    /// The bytes received from clients per second, of late.
+    /// Returns the recent rate of bytes received from clients per second.
     #[must_use]
     pub fn bytes_in_per_second(&self) -> u64 {
         self.bytes_in.mean()
     }
 
-    /// The bytes sent to clients per second, of late.
+    /// Returns the recent rate of bytes sent to clients per second.
     #[must_use]
     pub fn bytes_out_per_second(&self) -> u64 {
         self.bytes_out.mean()
@@ -400,7 +406,8 @@ impl Stats {
     }
 }
 
-/// Adds counts to totals, and sets them to zero. Most are zero: in a turn few commands are called.
+/// Adds `counts` to `totals` and resets them. Chunks of zeros are skipped, since a batch uses only
+/// a few commands.
 fn hand_over(counts: &mut [u64], totals: &[AtomicU64]) {
     const TOGETHER: usize = 16;
     for (counts, totals) in counts.chunks_mut(TOGETHER).zip(totals.chunks(TOGETHER)) {

@@ -1,8 +1,10 @@
-//! Commands that name no key and go from slot to slot (`SCAN`, `KEYS`, `DBSIZE`, `FLUSHALL` …) on a member of a cluster.
+//! Admission for keyless commands that visit slot after slot on a cluster member (`SCAN`, `KEYS`,
+//! `DBSIZE`, `FLUSHALL` and others).
 //!
-//! Each slot is asked while its shard is held for it whether this member may answer for it now, and what such an answer has
-//! to wait for. No shard waits for another: others see such a command slot by slot. Once a slot is refused the rest is not
-//! looked at: the command is to be repeated, or its answer is in doubt if it changes something.
+//! For each slot, under its shard's lock, the command checks whether this member may serve the slot
+//! and what the reply must wait for. No shard waits for another, so other clients see the command
+//! take effect one slot at a time. Once a slot is rejected, the remaining slots are skipped. The
+//! command must then be retried, or is in doubt if it modifies data.
 
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Admission;
@@ -12,30 +14,31 @@ use ringhold_types::time::Now;
 
 use crate::shard::ShardState;
 
-/// One command on its way through the slots.
+/// The state of one command as it visits the slots.
 #[derive(Debug)]
 pub(crate) struct SlotWalk<'a> {
     view: &'a View,
     now: Now,
     is_write: bool,
-    /// Why a slot was not looked at.
+    /// The reason why a slot was rejected, if one was.
     pub(crate) refused: Option<Admission>,
-    /// What the reply waits for: operations of slots.
+    /// The operations that must commit before the reply is sent.
     pub(crate) gates: Vec<(Slot, Seq)>,
 }
 
 impl<'a> SlotWalk<'a> {
-    /// A command that has not begun; it is about the slots that `view` gives this member.
+    /// Starts a walk over the slots whose primary in `view` is this member.
     pub(crate) fn new(view: &'a View, now: Now, is_write: bool) -> Self {
         Self { view, now, is_write, refused: None, gates: Vec::new() }
     }
 
-    /// Whether `slot` is one that it is about.
+    /// Returns whether the walk should visit `slot`.
     pub(crate) fn has(&self, slot: Slot) -> bool {
         self.refused.is_none() && self.view.map.slot(slot).primary == Some(self.view.me)
     }
 
-    /// Whether it may work on `slot`, of the shard `cell`, until that is let go.
+    /// Returns whether the command may access `slot`. The result holds until the lock on `cell` is
+    /// released.
     pub(crate) fn enter(&mut self, cell: &ShardState, slot: Slot) -> bool {
         if !self.has(slot) {
             return false;
@@ -45,14 +48,14 @@ impl<'a> SlotWalk<'a> {
         self.refused.is_none()
     }
 
-    /// Finds out whether it may work on all slots of a shard.
+    /// Checks admission for all slots of a shard.
     pub(crate) fn look_at(&mut self, cell: &ShardState) {
         for slot in cell.slots() {
             self.enter(cell, slot);
         }
     }
 
-    /// Notes that a reply about `slot` as it is now will be given.
+    /// Records that the reply depends on the current state of `slot`.
     pub(crate) fn leave(&mut self, cell: &ShardState, slot: Slot) {
         self.gates.extend(cell.gate(slot, None, &[]).map(|gate| (slot, gate)));
     }

@@ -1,13 +1,15 @@
-//! Watched keys of one shard: `WATCH` asks whether a key was changed until `EXEC`.
+//! The watched keys of one shard, used to detect changes between `WATCH` and `EXEC`.
 //!
-//! Every change of a watched key, a change of its time to live included, gives it the shard's next stamp; a session
-//! remembers the stamp of the moment it began to watch. Keys are known by namespace and hash: two keys of equal 64-bit
-//! hash would fail each other's transactions, which is allowed, and never let a changed one pass.
+//! Every change to a watched key, including a change of its time to live, assigns it the shard's
+//! next stamp. A session remembers the stamp at which it started watching. Keys are identified by
+//! namespace and hash. Two keys with the same 64-bit hash could abort each other's transactions,
+//! which is allowed, but a change is never missed.
 //!
-//! A watch for a client of another member is *detached*: no session here ends it, so it ends with its transaction, after
-//! [`DETACHED_LIFE`], or when there are too many. A key that was not watched all the time counts as changed.
+//! A watch on behalf of another member's client is *detached*, because no local session owns it. It
+//! ends with its transaction, after [`DETACHED_LIFE`], or when there are too many. A key that was
+//! not watched continuously counts as changed.
 //!
-//! Invariant: a key has a row exactly while somebody watches it.
+//! Invariant: a key has a row if and only if it is being watched.
 
 use std::collections::BTreeMap;
 
@@ -17,23 +19,25 @@ use ringhold_types::id::{Epoch, Member, NamespaceId};
 use ringhold_types::slot::Slot;
 use ringhold_types::time::{Duration, Instant};
 
-/// A detached watch ends after this: its client may be gone.
+/// Time after which a detached watch expires, since its client may be gone.
 pub const DETACHED_LIFE: Duration = Duration::from_secs(600);
-/// The most detached watches of a node, divided evenly among its shards; beyond it the oldest ends. Each takes about 150 bytes.
+/// Maximum number of detached watches per node, divided evenly among the shards. Beyond that, the
+/// oldest is dropped. Each takes about 150 bytes.
 pub const DETACHED_MAX: usize = 1 << 18;
-/// So many a shard has room for in any case: all that one transaction may have.
+/// Minimum per-shard limit on detached watches, which is the most that one transaction may have.
 pub const DETACHED_MIN: usize = 1024;
 
-/// Says where and since when a key is watched.
+/// Identifies where and since when a key is watched.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Token {
     pub(crate) namespace: NamespaceId,
-    /// `None`: a node alone.
+    /// `None` on a standalone node.
     pub(crate) issuer: Option<Issuer>,
     pub(crate) stamp: u64,
 }
 
-/// The primary that gave a token. No other knows its stamps, and in a later epoch it may have missed changes itself.
+/// The primary that issued a token. Its stamps mean nothing to other members, and in a later epoch
+/// it may itself have missed changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Issuer {
     pub(crate) member: Member,
@@ -47,9 +51,9 @@ encoded_struct!(Issuer { member, epoch });
 #[derive(Debug, Default)]
 pub struct Watches {
     rows: BTreeMap<(NamespaceId, u64), Row>,
-    /// The detached watches by their stamps, and when each ends.
+    /// The detached watches with their deadlines, keyed by stamp.
     detached: BTreeMap<u64, (NamespaceId, KeyHash, Instant)>,
-    /// The last stamp given.
+    /// The last stamp issued.
     stamp: u64,
 }
 
@@ -57,21 +61,22 @@ pub struct Watches {
 struct Row {
     slot: Slot,
     watchers: u32,
-    /// The stamp of the last change, or of the first watch: what happened before that is not known.
+    /// Stamp of the last change, or of the first watch, since earlier changes are unknown.
     changed: u64,
-    /// Whether there is an entry, so that clearing its slot is a change.
+    /// Whether the key has an entry, in which case clearing its slot counts as a change.
     is_present: bool,
 }
 
 impl Watches {
-    /// Whether no key is watched.
+    /// Returns whether no key is watched.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// Begins to watch a key, which has an entry or not; the stamp to ask with.
+    /// Starts watching a key and returns the stamp for later change checks. `is_present` is whether
+    /// the key has an entry.
     pub fn add(&mut self, namespace: NamespaceId, at: KeyHash, is_present: bool) -> u64 {
         self.stamp += 1;
         let row = self.rows.entry((namespace, at.hash)).or_insert(Row {
@@ -81,12 +86,12 @@ impl Watches {
             is_present,
         });
         row.watchers += 1;
-        // Of another key with the same hash, perhaps.
+        // The row may be shared with another key that has the same hash.
         row.is_present |= is_present;
         self.stamp
     }
 
-    /// Ends watching a key that [`Watches::add`] began with.
+    /// Ends a watch started by [`Watches::add`].
     pub fn remove(&mut self, namespace: NamespaceId, at: KeyHash) {
         if let Some(row) = self.rows.get_mut(&(namespace, at.hash)) {
             row.watchers -= 1;
@@ -96,7 +101,7 @@ impl Watches {
         }
     }
 
-    /// Detaches a watch; the oldest one ends if there are more than `count_max` then.
+    /// Detaches a watch, and ends the oldest detached watch if there are now more than `count_max`.
     pub fn detach(&mut self, at: KeyHash, token: Token, now: Instant, count_max: usize) {
         self.detached.insert(token.stamp, (token.namespace, at, now.after(DETACHED_LIFE)));
         if self.detached.len() > count_max
@@ -106,14 +111,14 @@ impl Watches {
         }
     }
 
-    /// Ends the detached watch that began with `stamp`, unless it has ended.
+    /// Ends the detached watch that started at `stamp`, if it is still active.
     pub fn end_detached(&mut self, stamp: u64) {
         if let Some((namespace, at, _)) = self.detached.remove(&stamp) {
             self.remove(namespace, at);
         }
     }
 
-    /// Ends the oldest detached watches as far as their time is over.
+    /// Ends the detached watches that have expired.
     pub fn tick(&mut self, now: Instant) {
         while let Some((&stamp, &(.., end))) = self.detached.first_key_value()
             && end <= now
@@ -122,13 +127,13 @@ impl Watches {
         }
     }
 
-    /// Whether a watched key was changed since `stamp`.
+    /// Returns whether a watched key has changed since `stamp`.
     #[must_use]
     pub fn is_changed(&self, namespace: NamespaceId, at: KeyHash, stamp: u64) -> bool {
         self.rows.get(&(namespace, at.hash)).is_none_or(|row| row.changed > stamp)
     }
 
-    /// Notes a change of a key, after which it has an entry or not.
+    /// Records a change to a key. `is_present` is whether the key has an entry afterward.
     pub fn note(&mut self, namespace: NamespaceId, hash: u64, is_present: bool) {
         if let Some(row) = self.rows.get_mut(&(namespace, hash)) {
             self.stamp += 1;
@@ -137,7 +142,7 @@ impl Watches {
         }
     }
 
-    /// Notes that all keys of a slot are gone. A key that had no entry is as it was.
+    /// Records that a slot was cleared. Keys that had no entry count as unchanged.
     pub fn note_clear(&mut self, namespace: NamespaceId, slot: Slot) {
         self.stamp += 1;
         for ((row_namespace, _), row) in &mut self.rows {
@@ -148,7 +153,7 @@ impl Watches {
         }
     }
 
-    /// How many keys are watched.
+    /// Returns the number of watched keys.
     #[must_use]
     pub fn len(&self) -> usize {
         self.rows.len()

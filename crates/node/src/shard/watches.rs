@@ -1,4 +1,5 @@
-//! The watched keys of a shard ([`crate::shard::watch`]), by tokens that hold only while their slot keeps its primary.
+//! The shard's interface to watched keys ([`crate::shard::watch`]). A token is valid only as long
+//! as its slot keeps the same primary.
 
 use ringhold_store::entry::Lookup;
 use ringhold_store::hash::KeyHash;
@@ -10,7 +11,7 @@ use super::{Key, ShardState};
 use crate::shard::watch::{DETACHED_MAX, DETACHED_MIN, Issuer, Token};
 
 impl ShardState {
-    /// Begins to watch `key`: the token to ask [`ShardState::is_changed`] with.
+    /// Starts watching `key` and returns the token for [`ShardState::is_changed`].
     pub fn watch(&mut self, key: Key<'_>, now: Now) -> Token {
         let is_present = matches!(self.peek(key, now), Lookup::Hit(_));
         let stamp = self.log.watches.add(key.namespace, key.at, is_present);
@@ -22,7 +23,7 @@ impl ShardState {
         self.log.watches.remove(namespace, at);
     }
 
-    /// Has a watch of this shard go on without a session, for a limited time.
+    /// Lets a watch continue without a session, for a limited time.
     pub fn detach_watch(&mut self, at: KeyHash, token: Token, now: Now) {
         let count_max = DETACHED_MIN.max(DETACHED_MAX >> self.log.shards_log2);
         self.log.watches.detach(at, token, now.instant, count_max);
@@ -35,14 +36,15 @@ impl ShardState {
         }
     }
 
-    /// Whether a watched key may have changed since `token` was given; that its time is over counts, once it was reaped.
+    /// Returns whether a watched key may have changed since `token` was issued. Expiry counts as a
+    /// change once the entry has been removed.
     #[must_use]
     pub fn is_changed(&self, at: KeyHash, token: Token) -> bool {
         token.issuer != self.issuer(at.slot)
             || self.log.watches.is_changed(token.namespace, at, token.stamp)
     }
 
-    /// How many keys of this shard are watched.
+    /// Returns the number of watched keys in this shard.
     #[must_use]
     pub fn watched(&self) -> usize {
         self.log.watches.len()

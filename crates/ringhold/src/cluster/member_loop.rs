@@ -1,8 +1,10 @@
-//! The cluster's thread: sockets, files and time for the node's [`MemberMachine`].
+//! The cluster thread's event loop, which connects the [`MemberMachine`] to sockets, files and the
+//! clock.
 //!
-//! A turn takes what has happened (connections, frames, writes that are on the disk, what workers want sent), steps the
-//! machine with each, and does what it wants. While the node is alone and nobody is connected, a turn comes every 100 ms and
-//! touches no shard.
+//! Each iteration collects the pending events (connection changes, frames, completed disk writes
+//! and outgoing messages from workers), feeds them to the machine, and performs its outputs. While
+//! the node is standalone and has no peer connections, the loop runs every 100 ms and accesses no
+//! shard.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -32,80 +34,84 @@ use crate::peer::dns::Names;
 use crate::shared::Shared;
 use crate::worker::mailbox::Mail;
 
-/// How often the machine is told of the time.
+/// Interval between timer ticks.
 const TICK: Duration = Duration::from_millis(10);
-/// How often while the node is alone.
+/// Interval between timer ticks while the node is standalone.
 const TICK_ALONE: Duration = Duration::from_millis(100);
-/// The most events taken from the kernel at once.
+/// Maximum number of events fetched from the kernel per poll.
 const EVENTS_PER_TURN: usize = 1024;
-/// Transfers add to the bytes that wait for other nodes until there are so many.
+/// Transfers pause while more than this many bytes are queued for other nodes.
 const BACKLOG_MAX: usize = 1 << 20;
-/// Fewer requests a second to this node are taken for those of operators and monitors, to whom transfers do not give way.
+/// Minimum requests per second for transfers to yield to clients. Lower rates are assumed to come
+/// from operators and monitoring.
 const CLIENTS_RATE_MIN: u64 = 100;
-/// They do for so long after any request that another node has forwarded, or answered.
+/// How long transfers yield to clients after a forwarded request or reply arrives.
 const FORWARDED_LASTS: Duration = Duration::from_millis(100);
 
-/// Who reaches another node and is not reached by any for so long has announced a wrong address.
+/// Time after which a node that can reach a peer, but has no inbound connection, is assumed to have
+/// announced a wrong address.
 const UNREACHED_MAX: Duration = Duration::from_secs(3);
 
-/// Without an answer from a majority, or without a voter, for so long the operator is told: the death of one node is over sooner.
+/// How long a lost quorum or a missing voter must persist before the operator is warned. A single
+/// node's failure is handled in less time.
 const TROUBLE_MAX: Duration = Duration::from_secs(5);
-/// Of a slot's clock that is further ahead of the node's the operator is told (docs/design/replication.md, section 6.6).
+/// Slot clock offset above which the operator is warned (docs/design/replication.md, section 6.6).
 const CLOCK_OFFSET_MAX: Duration = Duration::from_secs(1);
 
-/// Whether other nodes have reached this one, at the address that it announced.
+/// Whether other nodes have connected to this node's announced address.
 #[derive(Clone, Copy, Debug)]
 enum Reach {
-    /// It has reached nobody either.
+    /// No connection has been made in either direction.
     Unknown,
-    /// No, and it has reached one at this time.
+    /// No inbound connection yet, although an outbound one was established at this time.
     NotSince(Instant),
-    /// Yes.
+    /// An inbound connection has been accepted.
     Reached,
 }
 
-/// The cluster's thread with all that it owns.
+/// The state of the cluster thread.
 pub(super) struct MemberLoop {
     poll: Poll,
     shared: Arc<Shared>,
     participant: MemberMachine,
     shards: MemberShards,
     connections: Connections,
-    /// `None`: nothing is kept on a disk.
+    /// `None` if the node has no data directory.
     writer: Option<Writer>,
     names: Names,
     clock: Clock,
     next_tick: Instant,
-    /// When this node's load is told next.
+    /// When the next load report is due.
     next_report: Instant,
-    /// `None`: the node was alone until now, and tells nobody.
+    /// `None` until the node first has a cluster to report its load to.
     surveyor: Option<LoadReporter>,
     bell: Arc<Waker>,
     allowance: TransferThrottle,
-    /// That of transfers beside clients, and the map that it is of.
+    /// The transfer pace to use under client load, and the index of the map that it was computed
+    /// from.
     pace: (MapIdx, Pace),
-    /// Until when another node's clients count as this one's.
+    /// Until when forwarded traffic counts as client load on this node.
     forwarded_until: Instant,
-    /// When the next part of transfers may be sent.
+    /// When the next transfer chunk may be sent.
     next_transfer: Instant,
-    /// What the machine wants, until it is done.
+    /// Machine outputs that have not been performed yet.
     wanted: Vec<Output>,
-    /// Connections to members that workers may use, once all that was wanted before is done.
+    /// Outbound connections to hand to the workers once all earlier outputs are performed.
     opened: Vec<(Member, Lane, u64)>,
-    /// Connections of requests that workers may read then.
+    /// Inbound request connections to hand to the workers at the same point.
     requests_opened: Vec<(u64, Member)>,
     may_follow: bool,
     reach: Reach,
-    /// Since when no majority of the nodes that decide answers.
+    /// Since when this node has had no leader backed by a quorum.
     undecided_since: Option<Instant>,
-    /// Since when one of them is dead.
+    /// Since when a voter has been dead.
     voters_missing_since: Option<Instant>,
     is_ended: Arc<AtomicBool>,
-    /// How many connections were given to workers.
+    /// Number of replication connections handed to workers, used for round-robin assignment.
     lends: usize,
 }
 
-/// What the thread begins with.
+/// The initial state of the cluster thread.
 pub(super) struct Begin {
     pub(super) shared: Arc<Shared>,
     pub(super) participant: MemberMachine,
@@ -113,14 +119,14 @@ pub(super) struct Begin {
     pub(super) listener: TcpListener,
     pub(super) secret: Secret,
     pub(super) data: Option<DataDir>,
-    /// Whether it gives up a cluster of its own that has nothing for one that calls it.
+    /// Whether the node may abandon its own empty cluster to join one that recalls it.
     pub(super) may_follow: bool,
-    /// Set to end the thread; the bell is to be rung then.
+    /// Set this flag and wake the thread to stop it.
     pub(super) is_ended: Arc<AtomicBool>,
 }
 
 impl MemberLoop {
-    /// The thread's state, and the bell that wakes it.
+    /// Creates the loop and returns it with its waker.
     pub(super) fn new(begin: Begin) -> io::Result<(Self, Arc<Waker>)> {
         let poll = Poll::new()?;
         let bell = Arc::new(Waker::new(poll.registry(), BELL)?);
@@ -157,7 +163,7 @@ impl MemberLoop {
         Ok((member, bell))
     }
 
-    /// Runs until the node stops or is a member no longer.
+    /// Runs until the node shuts down or loses its membership.
     pub(super) fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_PER_TURN);
         let now = self.clock.now();
@@ -224,7 +230,7 @@ impl MemberLoop {
         self.participant.step(now, input, &mut self.shards, &mut self.wanted);
     }
 
-    /// Tells the machine which connections came and went.
+    /// Reports opened, refused, accepted and closed connections to the machine.
     fn tell_changes(&mut self, now: Now) {
         for (connection, change) in self.connections.changes() {
             self.reach = match (change, self.reach) {
@@ -260,7 +266,7 @@ impl MemberLoop {
         }
         if let Reach::NotSince(since) = self.reach {
             if self.participant.core().me().is_none() {
-                // Nobody is to reach it yet.
+                // Peers do not connect to a node before it is registered.
                 self.reach = Reach::NotSince(now.instant);
             } else if now.instant.since(since) >= UNREACHED_MAX {
                 self.note_unreached(now.instant);
@@ -273,7 +279,7 @@ impl MemberLoop {
                 Some(surveyor) => surveyor.begin(now),
                 None => {
                     let (shared, bell) = (Arc::clone(&self.shared), Arc::clone(&self.bell));
-                    // Without a thread for it now it is tried again with the next report.
+                    // If the thread cannot be started, retry when the next report is due.
                     self.surveyor = LoadReporter::start(shared, bell, now).ok();
                 }
             }
@@ -281,7 +287,8 @@ impl MemberLoop {
         self.tell_board(now.instant);
     }
 
-    /// Says who keeps the metadata, and what the operator should know of it.
+    /// Publishes the leader and the voters in the node's status, and raises warnings for the
+    /// operator.
     fn tell_board(&mut self, now: Instant) {
         let (core, board) = (self.participant.core(), &self.shared.board);
         let map = core.map();
@@ -313,8 +320,9 @@ impl MemberLoop {
         }
     }
 
-    /// Stands still while a worker does, as the whole process might: others must not count on a node that leaves their messages
-    /// unread, or its clients unanswered (docs/design/replication.md, section 6.5).
+    /// Blocks while a worker is hung, so that peers see the whole process as paused. They must not
+    /// rely on a node that leaves their messages unread or its clients unanswered
+    /// (docs/design/replication.md, section 6.5).
     fn await_workers(&mut self) {
         while !self.shards.is_alone() && !self.is_ended.load(Ordering::Acquire) {
             let now = self.clock.now().instant;
@@ -324,7 +332,7 @@ impl MemberLoop {
         }
     }
 
-    /// Whether transfers give way now.
+    /// Returns the transfer pace, which depends on whether the node has client load.
     fn pace(&mut self, now: Instant) -> Pace {
         let is_asked = self.shared.node.stats.commands_per_second() >= CLIENTS_RATE_MIN;
         if !is_asked && now >= self.forwarded_until {
@@ -337,7 +345,7 @@ impl MemberLoop {
         self.pace.1
     }
 
-    /// Sends a part of what fills copies of others, if it is time.
+    /// Sends the next chunk of data to syncing replicas, if the throttle allows it.
     fn transfer(&mut self, now: Now) {
         self.next_transfer = Instant(u64::MAX);
         if !self.participant.is_transferring() {
@@ -345,7 +353,7 @@ impl MemberLoop {
         }
         self.allowance.grow(now.instant, self.participant.core().map().settings.transfer_rate);
         if self.connections.unsent_len() > BACKLOG_MAX {
-            // The kernel says when it takes more.
+            // The poll wakes this thread when the sockets become writable again.
             return;
         }
         if let Some(len) = self.allowance.take() {
@@ -360,7 +368,7 @@ impl MemberLoop {
         let culprit = nodes.find(|(node, record)| match from {
             Sender::Member(member) => member.node == *node,
             Sender::Voter(id) => id.0 == record.announced.raft_id,
-            // Who is no member may not know yet that this node is one.
+            // An unregistered process may simply not know yet that this node is a member.
             Sender::Stranger(_) => false,
         });
         if let Some((_, record)) = culprit {
@@ -376,8 +384,8 @@ impl MemberLoop {
         }
     }
 
-    /// Does what the workers and the machine want. What shards want sent after that is for the next turn, so that busy
-    /// workers cannot keep this thread from its sockets.
+    /// Performs the outputs of the workers and the machine. Messages that shards produce in the
+    /// meantime wait for the next iteration, so that busy workers cannot starve the sockets.
     fn carry_out(&mut self, now: Now) -> Result<(), MembershipEnd> {
         self.take_post(now);
         loop {
@@ -404,7 +412,7 @@ impl MemberLoop {
         Ok(())
     }
 
-    /// Takes what shards and workers want sent.
+    /// Collects the outgoing messages and commands from the shards and workers.
     fn take_post(&mut self, now: Now) {
         if self.connections.were_closed() {
             self.shared.shards.post.forget_closed();
@@ -461,14 +469,15 @@ impl MemberLoop {
             }
             Output::Unsent { frames, .. } => post.requests_unsent(&frames),
             Output::Lost { to } => {
-                // An answer that has arrived is not lost for the worker being late.
+                // Deliver the replies that have already arrived, so that a slow worker does not put
+                // them in doubt.
                 self.connections.read_rest(to, hand_on);
                 post.requests_lost(to);
             }
             Output::Called { connection, call } if self.may_follow => {
                 let peers = call.peers.iter().map(ToString::to_string).collect();
                 if self.shards.forsake() {
-                    // Who does not hear it sees the process come.
+                    // If this reply is lost, the cluster still sees the process join.
                     drop(self.connections.send(connection, FOLLOWS.to_vec()));
                     self.connections.flush();
                     return Err(MembershipEnd::CalledBack { peers });
@@ -500,7 +509,8 @@ impl MemberLoop {
         Ok(())
     }
 
-    /// Has a worker read what `from` tells of slots, unless the workers are about to end.
+    /// Hands the replication connection from `from` to a worker, unless the workers are shutting
+    /// down.
     fn lend(&mut self, connection: u64, from: Member) {
         let is_ending = self.shared.node.process.is_draining.load(Ordering::Relaxed);
         let me = self.participant.core().me().filter(|_| !is_ending);
@@ -518,7 +528,8 @@ impl MemberLoop {
     }
 }
 
-/// Whether something is so, and has been for [`TROUBLE_MAX`]; `since` keeps when it began.
+/// Returns whether the condition `is_so` has held continuously for [`TROUBLE_MAX`]. `since` tracks
+/// when it started.
 fn has_lasted(since: &mut Option<Instant>, now: Instant, is_so: bool) -> bool {
     *since = is_so.then(|| since.unwrap_or(now));
     since.is_some_and(|since| now.since(since) >= TROUBLE_MAX)

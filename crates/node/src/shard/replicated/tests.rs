@@ -1,4 +1,4 @@
-//! Facts about copies of slots.
+//! Tests of shard replication.
 
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{Announcement, NodeName};
@@ -30,7 +30,7 @@ fn later(by: Duration) -> Now {
     Now { instant: START.instant.after(by), unix_micros: START.unix_micros + micros }
 }
 
-/// The only shard of a node with 8 MiB that is alone.
+/// Returns the only shard of a standalone node with 8 MiB of memory.
 fn bare_shard() -> ShardState {
     let config = EngineConfig { limit: 8 << 20, cores: 1, value_len_max: Some(1 << 20) };
     let mut geometry = Geometry::new(&config).expect("a good limit");
@@ -39,7 +39,7 @@ fn bare_shard() -> ShardState {
     ShardState::new(0, &geometry, HashSeed::new(SEED), &budget)
 }
 
-/// The same, whose slots are copies.
+/// Like [`bare_shard`], but with replication enabled.
 fn shard() -> (ShardState, Arc<ContentTypes>) {
     let mut shard = bare_shard();
     let leases = Arc::new(Leases::default());
@@ -82,7 +82,7 @@ fn apply(shard: &mut ShardState, slot: Slot, effect: &[u8]) -> Result<(), Refuse
 fn a_walk_makes_an_equal_copy() {
     let (mut from, types) = shard();
     let (mut to, other_types) = shard();
-    // The same content type has another number there.
+    // Make the same content type get a different id on the target.
     other_types.keep(Some(b"first/other"), None).expect("it is short");
     let css = types.keep(Some(b"text/css"), None).expect("it is short");
     let mut prng = Prng::new(1);
@@ -139,7 +139,7 @@ fn a_walk_makes_an_equal_copy() {
         let text = other_types.text(own.borrow()).into_owned();
         assert_eq!(text, if number % 2 == 0 { &b"text/css"[..] } else { b"" });
     }
-    // What is deleted there is deleted here, and versions of later writes are later.
+    // The target has the source's latest version, so its later writes get higher versions.
     let stamp = |shard: &mut ShardState| {
         let mut stamp = Stamp::default();
         shard.with_copies(START, |_, store, _| stamp = store.stamp(slot));
@@ -198,7 +198,7 @@ fn what_the_primary_has_is_taken_whatever_would_be_refused_here() {
     let (mut to, types) = shard();
     let slot = Slot::of_key(b"{s}");
     to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
-    // Less than the value, which is also longer than this node would take one.
+    // The large value exceeds both this quota and the node's maximum value size.
     assert_eq!(to.configure(NamespaceId(0), Some(600_000), true, START), Ok(true));
     let (small, large) = (vec![b'x'; 100], vec![b'y'; (1 << 20) + 1]);
     let mut writer = Writer::new(START.unix());
@@ -320,7 +320,7 @@ fn the_clock_of_a_slot_goes_on_with_another_primary() {
         before = clock;
     }
     assert_eq!(before, later(Duration::from_secs(399)).unix(), "in the end it is the node's");
-    // What is out of its mind does not use up the versions.
+    // An absurd stamp from a faulty peer must not exhaust the version space.
     to.with_copies(START, |_, store, _| {
         store.observe(slot, Stamp { clock_us: u64::MAX, version: u64::MAX });
     });
@@ -346,7 +346,7 @@ fn a_backup_whose_clock_has_caught_up_does_not_put_its_slots_ahead() {
     let (mut to, _) = shard();
     let slot = Slot::of_key(b"a");
     let ms = |ms| later(Duration::from_millis(ms));
-    // It is 100 ms behind, and gains a twentieth.
+    // The backup's clock starts 100 ms behind and runs 5% faster.
     for own in (0..=2000).step_by(100) {
         let clock_us = ms(100 + own - own / 20).unix_micros;
         to.with_copies(ms(own), |_, store, _| store.observe(slot, Stamp { clock_us, version: 0 }));
@@ -378,7 +378,8 @@ fn what_another_primary_changed_is_changed_for_who_watches_it() {
     assert!(to.is_changed(watched.at, token));
 }
 
-/// The map of a founder, and the same after another node has registered and is to be filled with every slot.
+/// Returns a single-node map, the same map with a second member as the transfer target of every
+/// slot, and that member.
 fn with_newcomer() -> (Map, Map, Member) {
     let name = |text| NodeName::new(text).expect("a name");
     let settings = Settings::STANDARD;
@@ -403,7 +404,8 @@ fn view_of(map: &Map, me: Member) -> Arc<View> {
     Arc::new(View { map: Arc::new(map.clone()), me, leases: Arc::new(leases) })
 }
 
-/// Carries what the founder and another member have to say to each other, once there and once back.
+/// Delivers the pending messages of the first node to the second, and then those of the second to
+/// the first.
 fn exchange(now: Now, first: &mut ShardState, (second, other): (&mut ShardState, Member)) {
     for (to, message) in mem::take(first.outbox().expect("it has copies")).messages {
         assert_eq!(to, other);
@@ -415,8 +417,8 @@ fn exchange(now: Now, first: &mut ShardState, (second, other): (&mut ShardState,
     }
 }
 
-/// The founder and another member that has a copy of every slot, in a cluster with a relaxed namespace, 16, a confirm one, 17,
-/// and one that evicts nothing, 18.
+/// Returns a primary and a backup of every slot. Namespace 16 is relaxed, 17 is in confirm mode,
+/// and 18 has eviction disabled.
 fn pair() -> (ShardState, ShardState, Member) {
     let (alone, mut map, newcomer) = with_newcomer();
     let (mut first, mut second) = (bare_shard(), shard().0);
@@ -471,7 +473,7 @@ fn a_reply_waits_as_its_namespace_says() {
     assert!(gates(&first)[1].is_some(), "but no more than 10 ms may be lost");
     exchange(now, &mut first, (&mut second, other));
     assert_eq!(gates(&first), [None; 3], "it is committed");
-    // No read lease is held.
+    // The primary holds no read lease.
     let may_read = [strict, relaxed, confirm].map(|namespace| first.may_read(slot, namespace, now));
     assert_eq!(may_read, [Err(Admission::Held), Ok(()), Ok(())]);
     assert_eq!([strict, relaxed].map(|namespace| first.confirm(slot, namespace, now)), [None; 2]);
@@ -593,7 +595,7 @@ fn what_a_member_begins_to_serve_counts_as_changed_for_those_who_keep_values() {
     assert!(ask(&mut shard, 4).changed.is_empty());
 }
 
-/// Each of them fails when its rule is taken out.
+/// Each test must fail when its rule is disabled.
 #[cfg(ringhold_mutants)]
 #[test]
 fn each_rule_has_its_history() {
