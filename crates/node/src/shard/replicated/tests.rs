@@ -26,14 +26,14 @@ const SEED: u64 = 5;
 const START: Now = Now { instant: Instant(0), unix_micros: 1_800_000_000_000_000 };
 
 fn later(by: Duration) -> Now {
-    let micros = u64::try_from(by.as_micros()).expect("a short time");
+    let micros = u64::try_from(by.as_micros()).expect("the duration fits in a u64");
     Now { instant: START.instant.after(by), unix_micros: START.unix_micros + micros }
 }
 
 /// Returns the only shard of a standalone node with 8 MiB of memory.
 fn bare_shard() -> ShardState {
     let config = EngineConfig { limit: 8 << 20, cores: 1, value_len_max: Some(1 << 20) };
-    let mut geometry = Geometry::new(&config).expect("a good limit");
+    let mut geometry = Geometry::new(&config).expect("the memory limit is valid");
     geometry.shards = 1;
     let budget = Budget::new(&geometry);
     ShardState::new(0, &geometry, HashSeed::new(SEED), &budget)
@@ -83,8 +83,8 @@ fn a_walk_makes_an_equal_copy() {
     let (mut from, types) = shard();
     let (mut to, other_types) = shard();
     // Make the same content type get a different id on the target.
-    other_types.keep(Some(b"first/other"), None).expect("it is short");
-    let css = types.keep(Some(b"text/css"), None).expect("it is short");
+    other_types.keep(Some(b"first/other"), None).expect("the content type is short enough");
+    let css = types.keep(Some(b"text/css"), None).expect("the content type is short enough");
     let mut prng = Prng::new(1);
     let slot = Slot::of_key(b"{s}");
     let names: Vec<(u16, String)> =
@@ -99,7 +99,7 @@ fn a_walk_makes_an_equal_copy() {
         let hard = prng.chance(1, 3).then(|| START.unix().after(Duration::from_secs(60)));
         let content_type = if number % 2 == 0 { css.borrow() } else { ContentType::NONE };
         let decision = put(&value, Deadlines { hard, soft: None }, content_type);
-        from.update(key(*namespace, name.as_bytes()), START, |_| decision).expect("there is room");
+        from.update(key(*namespace, name.as_bytes()), START, |_| decision).expect("enough memory is free");
     }
     let mut cursor = None;
     let (mut steps, mut together) = (0, 0);
@@ -109,31 +109,31 @@ fn a_walk_makes_an_equal_copy() {
             cursor = store.scan(slot, cursor, &mut |effect| effects.push(effect));
         });
         let len: usize = effects.iter().map(|effect| effect.len()).sum();
-        assert!(len < SCAN_STEP_LEN + 60_000, "a step is bounded");
+        assert!(len < SCAN_STEP_LEN + 60_000, "a scan step is bounded");
         for operation in &effects {
-            let (_, changes) = effect::read(operation).expect("it was written here");
+            let (_, changes) = effect::read(operation).expect("the effect is valid");
             let before_last = changes.len() - 1;
             let value_len = |change: &Effect<'_>| {
                 if let Effect::Put { value, .. } = change { value.len() } else { 0 }
             };
             let len: usize = changes[..before_last].iter().map(value_len).sum();
-            assert!(len < PART_LEN, "few travel together: {len}");
+            assert!(len < PART_LEN, "parts are small: {len}");
             together = together.max(changes.len());
         }
         to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
-        effects.iter().for_each(|effect| apply(&mut to, slot, effect).expect("there is room"));
+        effects.iter().for_each(|effect| apply(&mut to, slot, effect).expect("enough memory is free"));
         steps += 1;
         if cursor.is_none() {
             break;
         }
     }
-    assert!(steps > 5, "it is walked in steps");
-    assert!(together > 5, "some travel together");
+    assert!(steps > 5, "the scan takes several steps");
+    assert!(together > 5, "entries are batched");
     for (number, (namespace, name)) in names.iter().enumerate() {
         let key = key(*namespace, name.as_bytes());
         let there = value_of(to.peek(key, START));
         assert!(there.is_some() && there == value_of(from.peek(key, START)), "{name}");
-        let Lookup::Hit(entry) = to.peek(key, START) else { panic!("it is there") };
+        let Lookup::Hit(entry) = to.peek(key, START) else { panic!("the entry exists") };
         assert_eq!(entry.client_flags(), 7);
         let own = OwnContentType::of(entry.content_type());
         let text = other_types.text(own.borrow()).into_owned();
@@ -180,11 +180,11 @@ fn an_operation_is_done_whole_or_not_at_all() {
                 refused = Some(number);
                 break;
             }
-            Err(Refused::Malformed) => panic!("half of operation {number} was done"),
+            Err(Refused::Malformed) => panic!("operation {number} was partly applied"),
         }
     }
-    let refused = refused.expect("8 MiB are full");
-    assert!(refused * 90_000 > 6 << 20, "most of the memory is used before");
+    let refused = refused.expect("the 8 MiB fill up");
+    assert!(refused * 90_000 > 6 << 20, "most of the memory is used first");
     for number in 0..refused * 30 + 30 {
         let name = format!("{{s}}{number}");
         let is_there = value_of(to.peek(key(0, name.as_bytes()), START)).is_some();
@@ -215,8 +215,8 @@ fn what_the_primary_has_is_taken_whatever_would_be_refused_here() {
     }
     assert_eq!(apply(&mut to, slot, &writer.finish()), Ok(()));
     for (name, value) in [(&b"{s}1"[..], small), (b"{s}2", large)] {
-        let found = value_of(to.peek(key(0, name), START)).expect("it is there").0;
-        assert!(found == value, "as it was sent");
+        let found = value_of(to.peek(key(0, name), START)).expect("the entry exists").0;
+        assert!(found == value, "the value is unchanged");
     }
     to.check_invariants();
 }
@@ -229,7 +229,7 @@ fn the_oldest_copies_are_named_and_those_in_use_are_kept() {
     let write = |shard: &mut ShardState, number: usize| {
         let name = format!("{{s}}{number}");
         let decision = put(&[b'x'; 500], Deadlines::NEVER, ContentType::NONE);
-        shard.update(key(0, name.as_bytes()), START, |_| decision).expect("there is room");
+        shard.update(key(0, name.as_bytes()), START, |_| decision).expect("enough memory is free");
     };
     (0..300).for_each(|number| write(&mut shard, number));
     let name = |shard: &mut ShardState| {
@@ -248,8 +248,8 @@ fn the_oldest_copies_are_named_and_those_in_use_are_kept() {
         }
         all.extend(next);
     }
-    assert_eq!(all.len(), 300, "each once");
-    assert!(all.is_sorted_by_key(|(_, version)| *version), "in the order of their writing");
+    assert_eq!(all.len(), 300, "each entry is nominated once");
+    assert!(all.is_sorted_by_key(|(_, version)| *version), "entries are nominated in write order");
     shard.shard.set_role(slot, Role::Primary);
     for _ in 0..2 {
         assert!(matches!(shard.lookup(key(0, b"{s}3"), START), Lookup::Hit(_)));
@@ -259,9 +259,9 @@ fn the_oldest_copies_are_named_and_those_in_use_are_kept() {
         let (place, version) = all[idx];
         shard.shard.evict_named(place, version, &mut shard.log)
     };
-    assert!(evict(0) && !evict(0), "it is gone");
-    assert!(!evict(3) && evict(3), "what is in use is kept once more");
-    assert!(!evict(5), "it was written since");
+    assert!(evict(0) && !evict(0), "an entry is evicted only once");
+    assert!(!evict(3) && evict(3), "an entry in use gets a second chance");
+    assert!(!evict(5), "a rewritten entry is not evicted");
     shard.check_invariants();
 }
 
@@ -273,16 +273,16 @@ fn copies_of_large_values_are_named_as_far_as_room_is_wanted() {
     for number in 0..10 {
         let name = format!("{{s}}{number}");
         let decision = put(&value, Deadlines::NEVER, ContentType::NONE);
-        shard.update(key(0, name.as_bytes()), START, |_| decision).expect("there is room");
+        shard.update(key(0, name.as_bytes()), START, |_| decision).expect("enough memory is free");
     }
     let mut named = Vec::new();
     for _ in 0..3 {
         let name = |_, _, version| named.push(version);
         let len = shard.shard.name_oldest_copies(50_000, name);
-        assert!((60_000..61_000).contains(&len), "three of them are enough: {len}");
+        assert!((60_000..61_000).contains(&len), "three values cover the requested size: {len}");
     }
     assert_eq!(named.len(), 9);
-    assert!(named.is_sorted_by(|one, next| one < next), "the oldest first, and each once");
+    assert!(named.is_sorted_by(|one, next| one < next), "entries are nominated once, oldest first");
 }
 
 #[test]
@@ -307,25 +307,25 @@ fn the_clock_of_a_slot_goes_on_with_another_primary() {
         store.observe(slot, Stamp { clock_us: told, version: 9 });
         store.set_kept(slot, Kept::Primary);
     });
-    assert_eq!(to.clock(slot, START), later(ahead).unix(), "neither behind what was told nor past");
-    assert_eq!(to.clock(Slot::of_key(b"b"), START), START.unix(), "others are not");
-    assert_eq!(to.tick_copies(START), ahead, "its operator can be told");
+    assert_eq!(to.clock(slot, START), later(ahead).unix(), "the clock continues from the reported time");
+    assert_eq!(to.clock(Slot::of_key(b"b"), START), START.unix(), "other slots are unaffected");
+    assert_eq!(to.tick_copies(START), ahead, "the offset is reported");
     let mut before = to.clock(slot, START);
     for seconds in 1..400 {
         let now = later(Duration::from_secs(seconds));
         to.tick_copies(now);
         let clock = to.clock(slot, now);
         let passed = clock.0 - before.0;
-        assert!((989..=1001).contains(&passed), "it is slewed by a hundredth: {passed} ms");
+        assert!((989..=1001).contains(&passed), "the clock is slewed by 1%: {passed} ms");
         before = clock;
     }
-    assert_eq!(before, later(Duration::from_secs(399)).unix(), "in the end it is the node's");
+    assert_eq!(before, later(Duration::from_secs(399)).unix(), "the clock converges to the node's");
     // An absurd stamp from a faulty peer must not exhaust the version space.
     to.with_copies(START, |_, store, _| {
         store.observe(slot, Stamp { clock_us: u64::MAX, version: u64::MAX });
     });
     to.update(key(0, b"a"), START, |_| put(b"v", Deadlines::NEVER, ContentType::NONE))
-        .expect("there is room");
+        .expect("enough memory is free");
 }
 
 #[test]
@@ -352,7 +352,7 @@ fn a_backup_whose_clock_has_caught_up_does_not_put_its_slots_ahead() {
         to.with_copies(ms(own), |_, store, _| store.observe(slot, Stamp { clock_us, version: 0 }));
     }
     to.with_copies(ms(2000), |_, store, _| store.set_kept(slot, Kept::Primary));
-    assert_eq!(to.clock(slot, ms(2000)), ms(2000).unix(), "entries would die of the hand-over");
+    assert_eq!(to.clock(slot, ms(2000)), ms(2000).unix(), "a handover must not expire entries early");
 }
 
 #[test]
@@ -373,7 +373,7 @@ fn what_another_primary_changed_is_changed_for_who_watches_it() {
     writer.change(NamespaceId(0), &change, Version(7), &types);
     to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
     assert!(!to.is_changed(watched.at, token));
-    apply(&mut to, slot, &writer.finish()).expect("there is room");
+    apply(&mut to, slot, &writer.finish()).expect("enough memory is free");
     to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Primary));
     assert!(to.is_changed(watched.at, token));
 }
@@ -381,7 +381,7 @@ fn what_another_primary_changed_is_changed_for_who_watches_it() {
 /// Returns a single-node map, the same map with a second member as the transfer target of every
 /// slot, and that member.
 fn with_newcomer() -> (Map, Map, Member) {
-    let name = |text| NodeName::new(text).expect("a name");
+    let name = |text| NodeName::new(text).expect("the name is valid");
     let settings = Settings::STANDARD;
     let founding = Founding { cluster: ClusterId(1), hash_seed: SEED, settings, slots: SLOTS };
     let alone = Map::founded(founding, name("a"), Announcement::of(1, 1, "a"));
@@ -392,7 +392,7 @@ fn with_newcomer() -> (Map, Map, Member) {
         announced: Box::new(Announcement::of(2, 2, "b")),
     };
     both.apply(MapIdx(2), 1, &[register]);
-    let newcomer = both.members().last().expect("it is registered");
+    let newcomer = both.members().last().expect("the node is registered");
     let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(2) };
     both.apply(MapIdx(3), 1, &[Command::SetFilling { batch, members: vec![newcomer], term: 1 }]);
     (alone, both, newcomer)
@@ -407,11 +407,11 @@ fn view_of(map: &Map, me: Member) -> Arc<View> {
 /// Delivers the pending messages of the first node to the second, and then those of the second to
 /// the first.
 fn exchange(now: Now, first: &mut ShardState, (second, other): (&mut ShardState, Member)) {
-    for (to, message) in mem::take(first.outbox().expect("it has copies")).messages {
+    for (to, message) in mem::take(first.outbox().expect("replication is enabled")).messages {
         assert_eq!(to, other);
         second.receive(now, FOUNDER, [(&message, &Probe::NONE)].into_iter());
     }
-    for (to, message) in mem::take(second.outbox().expect("it has copies")).messages {
+    for (to, message) in mem::take(second.outbox().expect("replication is enabled")).messages {
         assert_eq!(to, FOUNDER);
         first.receive(now, other, [(&message, &Probe::NONE)].into_iter());
     }
@@ -459,7 +459,7 @@ fn a_reply_waits_as_its_namespace_says() {
     let now = later(Duration::from_secs(3));
     let write = |first: &mut ShardState, now| {
         let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
-        first.update(key(16, b"k"), now, |_| decision).expect("there is room");
+        first.update(key(16, b"k"), now, |_| decision).expect("enough memory is free");
         first.flush(now);
     };
     write(&mut first, now);
@@ -467,40 +467,40 @@ fn a_reply_waits_as_its_namespace_says() {
         [strict, relaxed, confirm].map(|namespace| first.gate(slot, namespace, &[key(0, b"k")]))
     };
     let [of_strict, of_relaxed, of_confirm] = gates(&first);
-    assert!(of_strict.is_some() && of_strict == of_confirm, "it is not committed");
-    assert_eq!(of_relaxed, None, "it need not be");
+    assert!(of_strict.is_some() && of_strict == of_confirm, "the write is not committed");
+    assert_eq!(of_relaxed, None, "relaxed mode does not wait for the commit");
     write(&mut first, later(Duration::from_millis(3011)));
-    assert!(gates(&first)[1].is_some(), "but no more than 10 ms may be lost");
+    assert!(gates(&first)[1].is_some(), "relaxed mode may lose at most 10 ms of writes");
     exchange(now, &mut first, (&mut second, other));
-    assert_eq!(gates(&first), [None; 3], "it is committed");
+    assert_eq!(gates(&first), [None; 3], "the write is committed");
     // The primary holds no read lease.
     let may_read = [strict, relaxed, confirm].map(|namespace| first.may_read(slot, namespace, now));
     assert_eq!(may_read, [Err(Admission::Held), Ok(()), Ok(())]);
     assert_eq!([strict, relaxed].map(|namespace| first.confirm(slot, namespace, now)), [None; 2]);
-    let confirmed = first.confirm(slot, confirm, now).expect("the other has to confirm it");
-    assert_eq!(first.confirm(slot, confirm, now), Some(confirmed), "once for all of a turn");
-    let replicas = |first: &ShardState| first.replicas().expect("it has copies").commit(slot);
+    let confirmed = first.confirm(slot, confirm, now).expect("the backup must confirm the read");
+    assert_eq!(first.confirm(slot, confirm, now), Some(confirmed), "one confirmation covers a whole batch");
+    let replicas = |first: &ShardState| first.replicas().expect("replication is enabled").commit(slot);
     assert!(replicas(&first) < confirmed);
     first.flush(now);
     exchange(now, &mut first, (&mut second, other));
     assert_eq!(replicas(&first), confirmed);
-    first.replicas().expect("it has copies").check_invariants();
+    first.replicas().expect("replication is enabled").check_invariants();
 }
 
 #[test]
 fn what_is_not_evicted_is_refused_while_a_copy_has_no_room() {
     let (mut first, _, other) = pair();
     let now = later(Duration::from_secs(3));
-    first.configure(NamespaceId(18), None, false, now).expect("there is room");
+    first.configure(NamespaceId(18), None, false, now).expect("enough memory is free");
     let write = |first: &mut ShardState, namespace: u16, name: &[u8]| {
         let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
         first.update(key(namespace, name), now, |_| decision)
     };
     assert!(write(&mut first, 18, b"k").is_ok());
-    let leases = Arc::clone(&first.replicas().expect("it has copies").view().leases);
+    let leases = Arc::clone(&first.replicas().expect("replication is enabled").view().leases);
     leases.note_short(other, true);
     assert_eq!(write(&mut first, 18, b"l"), Err(UpdateError::Full { retry: false }));
-    assert!(write(&mut first, 0, b"l").is_ok(), "the other evicts for this one");
+    assert!(write(&mut first, 0, b"l").is_ok(), "the backup can evict for this namespace");
     let deleted = first.update(key(18, b"k"), now, |_| Decision::Delete);
     assert_eq!(deleted, Ok(Outcome::Deleted));
     leases.note_short(other, false);
@@ -514,20 +514,20 @@ fn what_a_node_wrote_alone_is_kept_and_given_to_the_next() {
     let names: Vec<String> = (0..300).map(|number| format!("key{number}")).collect();
     for name in &names {
         let decision = put(name.as_bytes(), Deadlines::NEVER, ContentType::NONE);
-        first.update(key(0, name.as_bytes()), START, |_| decision).expect("there is room");
+        first.update(key(0, name.as_bytes()), START, |_| decision).expect("enough memory is free");
     }
     let written: Vec<_> =
         names.iter().map(|name| value_of(first.peek(key(0, name.as_bytes()), START))).collect();
     let replicas = Replicas::alone(view_of(&alone, FOUNDER), 0, 1);
     first.copy(replicas, Arc::new(ContentTypes::default()));
     let slot = Slot::of_key(b"key0");
-    assert_eq!(first.may_write(slot, START), Ok(()), "it serves on");
+    assert_eq!(first.may_write(slot, START), Ok(()), "the node keeps serving");
     first.set_view(START, view_of(&both, FOUNDER));
     second.set_view(START, view_of(&both, newcomer));
     let mut proposals = Proposals::new();
     for tick in 1..200 {
         let now = later(Duration::from_millis(10) * tick);
-        let leases = &first.replicas().expect("it has copies").view().leases;
+        let leases = &first.replicas().expect("replication is enabled").view().leases;
         leases.hold(newcomer, now.instant.after(Duration::from_secs(1)));
         first.tick_copies(now);
         first.transfer(now, &mut (1 << 20));
@@ -535,13 +535,13 @@ fn what_a_node_wrote_alone_is_kept_and_given_to_the_next() {
         first.propose(now, Additions::Proposed, &mut proposals);
     }
     let there: usize = proposals.values().map(SlotSet::len).sum();
-    assert_eq!(there, usize::from(SLOTS), "all are ready to be added");
+    assert_eq!(there, usize::from(SLOTS), "all slots are ready to be added");
     for (name, written) in names.iter().zip(written) {
         let key = key(0, name.as_bytes());
-        assert!(written.is_some() && value_of(first.peek(key, START)) == written, "{name} is kept");
-        assert_eq!(value_of(second.peek(key, START)), written, "{name} is there too");
+        assert!(written.is_some() && value_of(first.peek(key, START)) == written, "{name} is still on the primary");
+        assert_eq!(value_of(second.peek(key, START)), written, "{name} is on the new replica");
     }
-    first.replicas().expect("it has copies").check_invariants();
+    first.replicas().expect("replication is enabled").check_invariants();
 }
 
 #[test]
@@ -550,7 +550,7 @@ fn who_is_told_that_an_entry_is_gone_waits_until_every_copy_knows() {
     let (slot, at) = (Slot::of_key(b"k"), later(Duration::from_secs(3)));
     let hard = Some(at.unix().after(Duration::from_millis(10)));
     let decision = put(b"v", Deadlines { hard, soft: None }, ContentType::NONE);
-    first.update(key(0, b"k"), at, |_| decision).expect("there is room");
+    first.update(key(0, b"k"), at, |_| decision).expect("enough memory is free");
     first.flush(at);
     exchange(at, &mut first, (&mut second, other));
     let gate = |first: &ShardState| first.gate(slot, Some(NamespaceId(0)), &[key(0, b"k")]);
@@ -558,7 +558,7 @@ fn who_is_told_that_an_entry_is_gone_waits_until_every_copy_knows() {
     let after = later(Duration::from_secs(4));
     first.tick(after, 100);
     assert!(value_of(first.peek(key(0, b"k"), after)).is_none());
-    assert!(gate(&first).is_some(), "the next primary may still have it");
+    assert!(gate(&first).is_some(), "the next primary may still have the entry");
     first.flush(after);
     exchange(after, &mut first, (&mut second, other));
     assert_eq!(gate(&first), None);
@@ -569,8 +569,8 @@ fn versions_of_a_slot_that_begins_anew_are_greater_than_all_before() {
     let write = |shard: &mut ShardState, ms| {
         let now = later(Duration::from_millis(ms));
         let decision = put(b"v", Deadlines::NEVER, ContentType::NONE);
-        shard.update(key(0, b"k"), now, |_| decision).expect("there is room");
-        value_of(shard.peek(key(0, b"k"), now)).expect("it is there").1
+        shard.update(key(0, b"k"), now, |_| decision).expect("enough memory is free");
+        value_of(shard.peek(key(0, b"k"), now)).expect("the entry exists").1
     };
     let mut old = bare_shard();
     let last = (0..10).map(|ms| write(&mut old, ms)).max();
@@ -591,7 +591,7 @@ fn what_a_member_begins_to_serve_counts_as_changed_for_those_who_keep_values() {
     shard.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Primary));
     let news = ask(&mut shard, 3);
     assert_eq!(news.changed, [(slot, u8::MAX)]);
-    assert!(news.served.is_empty(), "nothing says that nobody else serves it");
+    assert!(news.served.is_empty(), "a slot without a read lease is not reported as served");
     assert!(ask(&mut shard, 4).changed.is_empty());
 }
 
