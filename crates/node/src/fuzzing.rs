@@ -264,7 +264,7 @@ mod tests {
     fn each_way(seed: &[u8], read: impl Fn(&[u8])) {
         read(seed);
         let mut prng = Prng::new(3);
-        let mut any = |below: usize| usize::try_from(prng.below(below as u64 + 1)).expect("few");
+        let mut any = |below: usize| usize::try_from(prng.below(below as u64 + 1)).expect("the value is small");
         for _ in 0..500 {
             let mut bytes = seed.to_vec();
             for _ in 0..=any(3) {

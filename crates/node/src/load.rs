@@ -549,7 +549,7 @@ mod tests {
         for number in 0..10 * per_second {
             let now = Instant(0).after(
                 Duration::from_secs(1) / 1_000_000
-                    * u32::try_from(number * 1_000_000 / per_second).expect("few"),
+                    * u32::try_from(number * 1_000_000 / per_second).expect("the value is small"),
             );
             let is_second = number % 4 == 3;
             let (slots, nanos) = if is_second { ([slot(2)], 1000) } else { ([slot(1)], 100) };

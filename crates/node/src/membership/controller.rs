@@ -248,7 +248,7 @@ pub struct Controller {
 
 impl std::fmt::Debug for Controller {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Core")
+        f.debug_struct("Controller")
             .field("me", &self.me)
             .field("idx", &self.map.idx)
             .finish_non_exhaustive()

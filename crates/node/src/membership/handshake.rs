@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! listener   "RHP1" nonce   each nonce is 32 fresh random bytes
-//! dialer     nonce proof    proof = HMAC-SHA-256(secret, "dialled" | listener nonce | dialer nonce)
+//! dialer     nonce proof    HMAC-SHA-256(secret, "dialled" | listener nonce | dialer nonce)
 //! listener   proof          the same with "listens", or 32 zeros if the secrets differ
 //! ```
 //!

@@ -707,7 +707,7 @@ impl Peers {
             | Lane::Detour => hello.to.is_none() || hello.to == self.me,
         };
         if !is_ours || !is_me {
-            return Err(Malformed::OutOfRange { what: "greeting" });
+            return Err(Malformed::OutOfRange { what: "hello" });
         }
         if hello.lane == Lane::Probe {
             out.push(PeerOut::Send { connection, frame: self.nonce.to_bytes() });

@@ -14,7 +14,7 @@
 //!         | 5 namespace hash number end ttl     grant the fill lease for this key hash
 //!         | 6 namespace key                     remove an expired or evicted entry
 //!         | 7 namespace lengths version key value
-//!                                               like 1, with kind 0 and no flags, deadlines or type
+//!                                               as 1, with kind 0, no flags, deadlines or type
 //!         | 8 namespace entries                 size hint: the following entries, in hash order,
 //!                                               are part of this many
 //! ```

@@ -109,7 +109,7 @@ impl Decode for Invalidations {
     fn decode(reader: &mut Reader<'_>) -> Result<Self, Malformed> {
         match u8::decode(reader)? {
             FORMAT => {}
-            tag => return Err(Malformed::Unknown { what: "news", tag }),
+            tag => return Err(Malformed::Unknown { what: "invalidation format", tag }),
         }
         let is_gap = match u8::decode(reader)? {
             0 => false,

@@ -59,7 +59,7 @@ enum Hearing {
     Cut,
 }
 
-encoded_enum!(Hearing, "hearing" { 0 => Clear, 1 => Doubtful, 2 => Cut });
+encoded_enum!(Hearing, "link state" { 0 => Clear, 1 => Doubtful, 2 => Cut });
 
 /// Header of a frame on the relay lane. It is followed by the relayed frame, or by nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -553,14 +553,14 @@ impl Peers {
         let head = Head::decode(&mut reader)?;
         let Head { from, to, lane, .. } = head;
         if !matches!(lane, Lane::Control | Lane::Data | Lane::Transfers | Lane::Requests) {
-            return Err(Malformed::OutOfRange { what: "detour" });
+            return Err(Malformed::OutOfRange { what: "relay frame" });
         }
         if from == via && Some(to) != self.me {
             out.push(PeerOut::PassOn { to, frame: frame.to_vec() });
             return Ok(());
         }
         if from == via {
-            return Err(Malformed::OutOfRange { what: "detour" });
+            return Err(Malformed::OutOfRange { what: "relay frame" });
         }
         let contact = self.contacts.members.get_mut(&from);
         // Drop frames from members that are not currently heartbeat peers. The sender retransmits.

@@ -30,7 +30,7 @@ fn what_was_changed_is_read_as_it_was() {
         let mut expected = Vec::new();
         for (number, key) in keys.iter().enumerate() {
             let (namespace, deadlines) =
-                (NamespaceId(u16::try_from(number).expect("few") * 5), deadlines[number]);
+                (NamespaceId(u16::try_from(number).expect("the value is small") * 5), deadlines[number]);
             let version = Version(prng.below(VERSION_MAX.0));
             let kind = u8::try_from(prng.below(15)).expect("the kind fits in a u8");
             let client_flags = u32::try_from(prng.below(1 << 32)).expect("the flags fit in a u32");

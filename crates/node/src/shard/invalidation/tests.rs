@@ -213,7 +213,7 @@ fn two_who_ask_in_turn_are_both_told() {
 fn news_are_read_as_they_were_written_and_nothing_else_is() {
     let mut prng = Prng::new(1);
     let mut slot = || Slot::new(u16::try_from(prng.below(SLOTS.into())).expect("the slot number fits in a u16"));
-    let changed: Vec<(Slot, u8)> = (1..200).map(|parts| (slot().expect("one"), parts)).collect();
+    let changed: Vec<(Slot, u8)> = (1..200).map(|parts| (slot().expect("the slot number is valid"), parts)).collect();
     let news = Invalidations {
         cluster: ClusterId(u128::MAX - 5),
         next: Position { process: u64::MAX, number: 3 },

@@ -93,7 +93,7 @@ fn a_walk_makes_an_equal_copy() {
         let len = if number % 100 == 99 {
             50_000
         } else {
-            usize::try_from(prng.below(300)).expect("few")
+            usize::try_from(prng.below(300)).expect("the value is small")
         };
         let value: Vec<u8> = (0..len).map(|at| (at * 7 + number).to_le_bytes()[0]).collect();
         let hard = prng.chance(1, 3).then(|| START.unix().after(Duration::from_secs(60)));

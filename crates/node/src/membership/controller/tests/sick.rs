@@ -392,7 +392,7 @@ fn identity(host: usize, (nonce, raft_id): (u128, u64), seed: u64) -> Identity {
 /// Scenario: a node fails partially several times, each about as long as detection takes, and then
 /// dies. Syncs may be slow, and the process may restart immediately.
 fn falls_sick_again_and_dies(seed: u64) {
-    let nodes = 3 + usize::try_from(seed % 3).expect("few");
+    let nodes = 3 + usize::try_from(seed % 3).expect("the value is small");
     let mut world = World::new(seed, nodes);
     world.copied_in = [4, 40, 400][world.below(3)];
     let any = world.below(nodes);
@@ -470,7 +470,7 @@ fn the_leader_stands_still(seed: u64) {
 /// Scenario: a node, usually the leader, has a permanent partial failure. Soon, all replicas of
 /// each slot must be able to reach each other.
 fn stays_sick(seed: u64) {
-    let nodes = 4 + usize::try_from(seed % 3).expect("few");
+    let nodes = 4 + usize::try_from(seed % 3).expect("the value is small");
     let mut world = World::new(seed, nodes);
     let any = world.below(nodes);
     let leader = world.leader().filter(|_| world.prng.chance(3, 4));
@@ -493,7 +493,7 @@ fn stays_sick(seed: u64) {
 
 /// Scenario: a node dies after a while and restarts as a new incarnation.
 fn somebody_comes_back(seed: u64) {
-    let nodes = 2 + usize::try_from(seed % 3).expect("few");
+    let nodes = 2 + usize::try_from(seed % 3).expect("the value is small");
     let mut world = World::new(seed, nodes);
     let pause = world.prng.below(20_000);
     world.run(pause);
@@ -538,7 +538,7 @@ fn one_of_two_is_deaf_and_dies(seed: u64) {
 /// Scenario: the leader stops receiving from two peers, losing the second before it suspects the
 /// first, and then dies. Syncs are slow.
 fn the_leader_falls_sick_link_by_link(seed: u64) {
-    let nodes = 4 + usize::try_from(seed % 3).expect("few");
+    let nodes = 4 + usize::try_from(seed % 3).expect("the value is small");
     let mut world = World::new(seed, nodes);
     world.run(1000);
     world.copied_in = 400;
@@ -558,7 +558,7 @@ fn the_leader_falls_sick_link_by_link(seed: u64) {
 /// Scenario: a node fails partially and then dies. The seed selects the node, the fault, its
 /// duration and the kind of death.
 fn falls_sick_and_dies(seed: u64) {
-    let nodes = 3 + usize::try_from(seed % 3).expect("few");
+    let nodes = 3 + usize::try_from(seed % 3).expect("the value is small");
     let mut world = World::new(seed, nodes);
     let any = world.below(nodes);
     let leader = world.leader().filter(|_| seed.is_multiple_of(2));
