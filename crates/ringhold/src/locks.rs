@@ -19,11 +19,11 @@ impl<T> RwLock<T> {
     }
 
     pub(crate) fn read(&self) -> RwLockReadGuard<'_, T> {
-        self.0.read().expect("nobody panics with a lock")
+        self.0.read().expect("the lock is not poisoned")
     }
 
     pub(crate) fn write(&self) -> RwLockWriteGuard<'_, T> {
-        self.0.write().expect("nobody panics with a lock")
+        self.0.write().expect("the lock is not poisoned")
     }
 
     pub(crate) fn try_write(&self) -> Option<RwLockWriteGuard<'_, T>> {

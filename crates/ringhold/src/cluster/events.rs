@@ -217,7 +217,7 @@ mod tests {
             settings: Settings::STANDARD,
             slots: SLOTS,
         };
-        Map::founded(founding, NodeName::new("a").expect("a name"), Announcement::of(1, 1, "a:1"))
+        Map::founded(founding, NodeName::new("a").expect("the name is valid"), Announcement::of(1, 1, "a:1"))
     }
 
     /// Applies a command and records the resulting events.
@@ -237,10 +237,10 @@ mod tests {
         events.add(None, &map);
         assert_eq!(events.after(1), Piece { text: String::new(), idx: 1 });
         let announced = Box::new(Announcement::of(2, 2, "b:1"));
-        let name = NodeName::new("b").expect("a name");
+        let name = NodeName::new("b").expect("the name is valid");
         let register = Command::Register { name, after: Incarnation(0), announced };
         apply(&mut events, &mut map, register);
-        let who = map.members().last().expect("it is registered");
+        let who = map.members().last().expect("the node is registered");
         let all = |as_of| Slots { slots: SlotSet::all(), as_of: MapIdx(as_of) };
         let fill = Command::SetFilling { batch: all(2), members: vec![who], term: 1 };
         apply(&mut events, &mut map, fill);
@@ -281,14 +281,14 @@ mod tests {
         for number in 0..20_000 {
             let settings = Settings { transfer_rate: 1 + number, ..Settings::STANDARD };
             apply(&mut events, &mut map, Command::SetCluster { settings });
-            assert!(events.len <= KEPT_LEN, "what is kept is bounded");
+            assert!(events.len <= KEPT_LEN, "the retained events are bounded");
         }
         let mut told = events.after(2);
         assert_eq!(names(&told.text)[..3], ["missed", "settings", "map"]);
         while told.idx < map.idx.0 {
-            assert!(told.text.len() < TOLD_LEN + 1024, "it is told in parts");
+            assert!(told.text.len() < TOLD_LEN + 1024, "each chunk is bounded");
             told = events.after(told.idx);
-            assert!(!told.text.contains("missed"), "the rest is there");
+            assert!(!told.text.contains("missed"), "later chunks miss nothing");
         }
     }
 }

@@ -126,67 +126,75 @@ impl fmt::Display for Notice {
         match self {
             Self::WrongSecret { address } => write!(
                 f,
-                "{address} wants to talk as a node and has another secret: start all nodes of a cluster with the same --secret-file"
+                "peer {address} failed to authenticate because it has a different secret: start \
+                 all nodes of a cluster with the same --secret-file"
             ),
             Self::CalledInVain { peers } => write!(
                 f,
-                "the cluster of {} knows this node and calls it back, but it has founded a cluster of its own since it was started, \
-                 and holds entries that the others lack: start it again to bring it back without them, or with another --node name \
-                 to keep both clusters",
+                "the cluster at {} is recalling this node, but the node has bootstrapped its own \
+                 cluster and holds entries that the other lacks: restart it to rejoin without \
+                 those entries, or restart it with another --node name to keep both clusters",
                 peers.join(", ")
             ),
             Self::Unreached { peer } => write!(
                 f,
-                "no other node reaches this one at {peer}, so it gets no data: listen with --peer on an address that they reach, or \
-                 name it with --announce-peer HOST:PORT"
+                "no other node can reach this node at {peer}, so it receives no data: set --peer \
+                 to an address that they can reach, or announce one with --announce-peer \
+                 HOST:PORT"
             ),
             Self::CopyVoided { slot, check } => write!(
                 f,
-                "this node's copy of slot {slot} failed check {check} and was given up: the slot's other copies serve it, if it has \
-                 any, and this one is filled again. The memory of the machine is at fault, or ringhold: please report it"
+                "this node's replica of slot {slot} failed check {check} and was discarded: any \
+                 other replicas serve the slot while this one is synced again; this indicates \
+                 faulty memory or a bug in ringhold, please report it"
             ),
             Self::OtherVersion { address, versions } => {
-                write!(f, "no connection with the node at {address}: {versions}")
+                write!(f, "cannot communicate with the node at {address}: {versions}")
             }
             Self::Misbehaved { node } => write!(
                 f,
-                "{node} broke a rule of the protocol between nodes: see that all nodes run the same version"
+                "node {node} violated the peer protocol: check that all nodes run the same version"
             ),
             Self::MemoryStays { why } => write!(
                 f,
-                "entries may take as much memory as before, not what the cluster's settings say: {why}"
+                "cannot apply the cluster's memory limit, so the previous limit stays in effect: \
+                 {why}"
             ),
             Self::Undecided { voters } => write!(
                 f,
-                "no majority of the nodes that decide{} answers this one: it is cut off from them, or they are down. See from another \
-                 node whether the others go on without it, and mend the network, or start what is down; only if a majority is gone \
-                 for good `ringhold cluster force-takeover` is the way out",
+                "cannot reach a quorum of voters{}: this node is partitioned from them, or they \
+                 are down; check on another node whether the cluster is still running, then fix \
+                 the network or start the stopped nodes; use `ringhold cluster force-takeover` \
+                 only if a majority is permanently gone",
                 if voters.is_empty() { String::new() } else { format!(" ({})", voters.join(", ")) }
             ),
             Self::Undeclared { nodes } => write!(
                 f,
-                "nothing is heard of {}, and the cluster will not take them for dead by itself (too many fell silent together, or \
-                 auto_reset was off): slots that only they hold wait. Mend the network, start them again, or give up what they hold \
-                 with `ringhold node remove NAME --dead`",
+                "no response from {}, and the cluster will not declare them dead automatically \
+                 (too many became unresponsive at once, or auto_reset was off), so slots that \
+                 only they hold are unavailable: fix the network, restart them, or discard their \
+                 data with `ringhold node remove NAME --dead`",
                 nodes.join(", ")
             ),
             Self::MissingVoters { count } => write!(
                 f,
-                "of the nodes that decide {count} died, and no other has taken the place: with the next death the cluster may stand \
-                 still. Start a node, or a witness"
+                "{count} of the voters died without a replacement, so the next failure may lose \
+                 the quorum: start another node or a witness"
             ),
             Self::ClockBehind { by } => write!(
                 f,
-                "this node's wall clock is {:.1} s behind that of a node whose slots it took over: deadlines that clients give as a \
-                 time of day are off by that much. Synchronize the clocks of the machines",
+                "this node's wall clock is {:.1} s behind that of a node whose slots it took \
+                 over, so absolute expiry times from clients are off by that much: synchronize \
+                 the machines' clocks",
                 by.as_secs_f64()
             ),
             Self::WorkerHangs { worker } => write!(
                 f,
-                "worker {worker} stands still, so this node leaves its slots to the others until it goes on: see whether the machine \
-                 swaps or the process is short of processor time; if not, please report it"
+                "worker {worker} is stalled, so other nodes take over this node's slots until it \
+                 resumes: check whether the machine is swapping or the process is short of CPU \
+                 time; otherwise please report it"
             ),
-            Self::LetGo => f.write_str("the cluster does without this node"),
+            Self::LetGo => f.write_str("this node was removed from the cluster"),
             Self::Ended(why) => why.fmt(f),
         }
     }

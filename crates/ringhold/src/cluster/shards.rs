@@ -16,6 +16,7 @@ use ringhold_node::shard::ShardState;
 use ringhold_node::shard::access::ShardLocks;
 use ringhold_store::shard::Probe;
 use ringhold_types::id::Member;
+use ringhold_types::size::ByteSize;
 use ringhold_types::time::Now;
 
 use super::notice::Notice;
@@ -93,7 +94,7 @@ impl MemberShards {
             told => told,
         };
         let refusal = if limit > 2 * own {
-            Some(format!("{limit} bytes are more than this machine has for it"))
+            Some(format!("{} exceeds the memory available on this machine", ByteSize(limit)))
         } else {
             self.shared.node.budget.set_limit(limit).err().map(|error| error.to_string())
         };

@@ -52,28 +52,30 @@ impl fmt::Display for MembershipEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Superseded => f.write_str(
-                "the cluster has declared this node dead while it could not be reached, and goes on without it: start it \
-                 again, and it comes back as a new member",
+                "the cluster declared this node dead while it was unreachable and continues \
+                 without it: restart it to rejoin as a new member",
             ),
             Self::Removed => f.write_str(
-                "this node was removed from its cluster, which has taken over what it held: start it again to bring it back",
+                "this node was removed from its cluster, which has taken over its data: restart \
+                 it to rejoin",
             ),
             Self::CalledBack { peers } => write!(
                 f,
-                "the cluster of {} has called this node back: start it again with --join",
+                "the cluster at {} has recalled this node: restart it with --join",
                 peers.join(", ")
             ),
             Self::NameTaken { name } => write!(
                 f,
-                "another running node of the cluster is called {name}: give this one another name with --node"
+                "another running node of the cluster is named {name}: choose a different name \
+                 with --node"
             ),
             Self::Disk(error) => write!(
                 f,
-                "the cluster's log cannot be written, and a node that forgets its votes must not vote: {error}; make \
-                 room in --data-dir and start the node again"
+                "cannot write the metadata log, and a node that cannot persist its votes must not \
+                 vote: {error}; free disk space in --data-dir and restart the node"
             ),
             Self::System(error) => {
-                write!(f, "the system refused what connections to other nodes need: {error}")
+                write!(f, "system error on the peer connections: {error}")
             }
         }
     }
@@ -92,8 +94,8 @@ impl fmt::Display for OtherVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "it speaks version {} of the protocol between nodes, and this node version {PEER_VERSION}: run the same release of \
-             ringhold on all nodes of a cluster",
+            "the peer uses protocol version {}, but this node uses version {PEER_VERSION}: run \
+             the same release of ringhold on all nodes of a cluster",
             self.theirs
         )
     }
@@ -282,7 +284,7 @@ impl MemberStatus {
     }
 
     /// Reports a notice to the operator, subject to the rate limit.
-    #[expect(clippy::needless_pass_by_value, reason = "notices are made for the call")]
+    #[expect(clippy::needless_pass_by_value, reason = "callers build the notice just for this call")]
     pub(super) fn note(&self, now: Instant, notice: Notice) {
         if self.told.lock().note(now, &notice) {
             self.events.lock().add_notice(&notice);
@@ -388,13 +390,13 @@ mod tests {
     fn each_voided_copy_is_counted_and_one_in_ten_seconds_is_told() {
         let board = MemberStatus::default();
         let start = Instant(1_000_000_000);
-        let slot = |number| Slot::new(number).expect("a slot");
+        let slot = |number| Slot::new(number).expect("the slot number is valid");
         board.note_voided(start, slot(7), "A1");
         board.note_voided(start.after(RARE_EVERY / 2), slot(8), "A4");
         board.note_violation(start, "b".to_owned());
         let told = || board.await_notice();
         assert!(matches!(told(), Some(Notice::CopyVoided { slot: 7, check: "A1" })));
-        assert!(matches!(told(), Some(Notice::Misbehaved { .. })), "another kind is told as well");
+        assert!(matches!(told(), Some(Notice::Misbehaved { .. })), "each kind has its own rate limit");
         board.note_voided(start.after(RARE_EVERY), slot(9), "A5");
         assert!(matches!(told(), Some(Notice::CopyVoided { slot: 9, check: "A5" })));
         assert_eq!((board.voided_copies(), board.violations()), (3, 1));
@@ -406,6 +408,6 @@ mod tests {
             "{events}"
         );
         board.stop();
-        assert!(told().is_none(), "the one between is not told");
+        assert!(told().is_none(), "the rate-limited notice is dropped");
     }
 }

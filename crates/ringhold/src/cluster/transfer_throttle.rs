@@ -143,7 +143,7 @@ mod tests {
 
     #[test]
     fn transfers_give_way_unless_copies_are_missing_or_about_to_go() {
-        let name = |text| NodeName::new(text).expect("a name");
+        let name = |text| NodeName::new(text).expect("the name is valid");
         let (state, weight) = (NodeState::Draining, Default::default());
         for (replicas, is_drained, pace) in
             [(1, false, Pace::Yielding), (2, false, Pace::Pressing), (1, true, Pace::Pressing)]
@@ -163,7 +163,7 @@ mod tests {
             assert_eq!(
                 Pace::beside_clients(&map),
                 pace,
-                "{replicas} copies, drained: {is_drained}"
+                "{replicas} replicas, drained: {is_drained}"
             );
         }
     }
@@ -187,11 +187,11 @@ mod tests {
             }
             let passed = now.since(Instant(0)).as_micros();
             let allowed = u128::from(rate) * passed / 1_000_000;
-            assert!(sent <= allowed + 20_001, "{sent} of {allowed} bytes at {rate} a second");
+            assert!(sent <= allowed + 20_001, "sent {sent} of {allowed} allowed bytes at {rate} bytes/s");
             if rate < 1 << 30 {
                 assert!(
                     (sent + 1) * 5 >= allowed * 4,
-                    "{sent} of {allowed} bytes at {rate} a second"
+                    "sent {sent} of {allowed} allowed bytes at {rate} bytes/s"
                 );
             }
         }
@@ -206,9 +206,9 @@ mod tests {
             allowance.grow(Instant(0), 64_000);
             allowance.rate
         };
-        assert_eq!(rate_after(900, 9), 64_000, "a timer is as late as that");
+        assert_eq!(rate_after(900, 9), 64_000, "normal timer slack does not reduce the rate");
         assert_eq!(rate_after(5000, 1), 32_000);
-        assert_eq!(rate_after(5000, 99), 4000, "some is always sent");
+        assert_eq!(rate_after(5000, 99), 4000, "the rate has a floor");
         assert_eq!(rate_after(900, 30), 34_000);
         assert_eq!(rate_after(900, 30), 64_000);
     }

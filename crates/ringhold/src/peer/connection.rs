@@ -34,7 +34,7 @@ pub(crate) const KERNEL_LEN: usize = 256 * 1024;
 /// Idle time before TCP keepalive probes start, which clean up connections to vanished hosts.
 const KEEPALIVE: Duration = Duration::from_secs(15);
 
-const _: () = assert!(FRAME_LEN_MAX <= u32::MAX as usize, "a length has four bytes");
+const _: () = assert!(FRAME_LEN_MAX <= u32::MAX as usize, "a frame length fits in four bytes");
 
 /// The stage of a connection's setup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -258,7 +258,7 @@ mod tests {
     fn a_frame_is_taken_once_it_is_whole() {
         let bytes = [3, 0, 0, 0, b'a', b'b', b'c', 0, 0, 0, 0, 9];
         for len in 0..7 {
-            assert_eq!(next_frame(&bytes[..len]), Ok(None), "{len} bytes are no frame");
+            assert_eq!(next_frame(&bytes[..len]), Ok(None), "{len} bytes are an incomplete frame");
         }
         assert_eq!(next_frame(&bytes), Ok(Some((&b"abc"[..], 7))));
         assert_eq!(next_frame(&bytes[7..]), Ok(Some((&b""[..], 4))));

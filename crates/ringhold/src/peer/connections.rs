@@ -430,5 +430,5 @@ impl Connections {
 }
 
 fn token_of(connection: u64) -> Token {
-    Token(usize::try_from(connection).expect("this system has 64 bits"))
+    Token(usize::try_from(connection).expect("usize has 64 bits"))
 }
