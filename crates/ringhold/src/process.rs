@@ -1,4 +1,4 @@
-//! What the system knows of this process: memory and processor time.
+//! Reads this process's memory usage and CPU time from the operating system.
 
 use std::fs;
 use std::num::NonZero;
@@ -7,12 +7,13 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use ringhold_node::state::Process;
 
-/// Brings up to date what so many workers can use of the machine.
+/// Updates the CPU capacity available to `workers` workers.
 pub(crate) fn measure_capacity(process: &Process, workers: usize) {
     process.capacity.store(capacity(workers), Relaxed);
 }
 
-/// Brings the other figures up to date; those that this system does not tell stay as they are.
+/// Updates the CPU time and memory figures. Those that the system does not report keep their
+/// values.
 pub(crate) fn measure(process: &Process) {
     let usage = rustix::param::clock_ticks_per_second().max(1);
     if let Some((user, system)) = cpu_ticks() {
@@ -35,8 +36,8 @@ pub(crate) fn measure(process: &Process) {
     }
 }
 
-/// What so many threads can use, in thousandths of a processor: as many as there are, and no more than the process's control groups allow
-/// (cgroups(7), versions 1 and 2).
+/// Returns the CPU capacity that `threads` threads can use, in thousandths of a CPU. It is limited
+/// by the number of CPUs and by the process's cgroup quotas (cgroups(7), versions 1 and 2).
 fn capacity(threads: usize) -> u32 {
     let processors = std::thread::available_parallelism().map_or(threads, NonZero::get);
     let all = u32::try_from(processors.min(threads)).unwrap_or(u32::MAX).saturating_mul(1000);
@@ -44,7 +45,8 @@ fn capacity(threads: usize) -> u32 {
     groups.lines().filter_map(quota).chain([all]).min().unwrap_or(all).max(1)
 }
 
-/// What a line of `/proc/self/cgroup` allows: the least of a group and of those that it is in.
+/// Returns the CPU quota for a line of `/proc/self/cgroup`: the minimum over the group and its
+/// ancestors.
 fn quota(line: &str) -> Option<u32> {
     let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
     let root = match controllers {
@@ -56,25 +58,25 @@ fn quota(line: &str) -> Option<u32> {
     group.ancestors().take_while(|at| at.starts_with(root)).filter_map(quota_of).min()
 }
 
-/// The quota of one group; `None`: it has none.
+/// Returns the CPU quota of one cgroup, or `None` if it is unlimited.
 fn quota_of(group: &Path) -> Option<u32> {
     let read = |file| fs::read_to_string(group.join(file)).ok();
     let first = || Some(format!("{} {}", read("cpu.cfs_quota_us")?, read("cpu.cfs_period_us")?));
     let text = read("cpu.max").or_else(first)?;
-    // "max" and -1 are no numbers here.
+    // "max" and -1 mean unlimited and fail to parse.
     let mut micros = text.split_ascii_whitespace().map(|word| word.parse::<u64>().ok());
     let (quota, period) = (micros.next()??, micros.next()??);
     u32::try_from(quota.saturating_mul(1000) / period.max(1)).ok()
 }
 
-/// The field of a file like `/proc/self/status`, in bytes.
+/// Parses a `kB` field of a file such as `/proc/self/status` and returns it in bytes.
 fn kibibytes(text: &str, field: &str) -> Option<u64> {
     let line = text.lines().find_map(|line| line.strip_prefix(field))?;
     let number: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
     number.checked_mul(1024)
 }
 
-/// User and system time, in ticks: fields 14 and 15 of `/proc/self/stat` (proc(5)).
+/// Returns user and system time in clock ticks: fields 14 and 15 of `/proc/self/stat` (proc(5)).
 fn cpu_ticks() -> Option<(u64, u64)> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
     let (_, fields) = stat.rsplit_once(')')?;

@@ -2,17 +2,17 @@
 
 use std::io;
 
-/// A secret from the system.
+/// Returns a cryptographically secure random `u64`.
 pub(crate) fn random_u64() -> io::Result<u64> {
     random_bytes().map(u64::from_le_bytes)
 }
 
-/// 16 random bytes of the system.
+/// Returns a cryptographically secure random `u128`.
 pub(crate) fn random_u128() -> io::Result<u128> {
     random_bytes().map(u128::from_le_bytes)
 }
 
-/// Random bytes from the system.
+/// Returns `LEN` random bytes from `getrandom`.
 pub(crate) fn random_bytes<const LEN: usize>() -> io::Result<[u8; LEN]> {
     let mut bytes = [0; LEN];
     let len = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;

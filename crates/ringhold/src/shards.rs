@@ -1,6 +1,6 @@
-//! The locks: the node's [`ShardState`]s, each behind a reader-writer lock.
+//! The node's [`ShardState`]s, each behind a reader-writer lock.
 //!
-//! Locks of several shards are taken in ascending order only; see `ringhold_node::shard::access`.
+//! Locks on several shards are taken only in ascending order; see `ringhold_node::shard::access`.
 
 #[cfg(test)]
 mod tests;
@@ -19,7 +19,7 @@ use crate::clock::Clock;
 use crate::locks::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use crate::peer::outbox::SharedOutbox;
 
-/// A lock on cache lines of its own, so that two shards never share one.
+/// A shard's lock, aligned so that no two shards share a cache line.
 #[repr(align(128))]
 #[derive(Debug)]
 struct Padded(RwLock<ShardState>);
@@ -28,20 +28,20 @@ struct Padded(RwLock<ShardState>);
 #[derive(Debug)]
 pub(crate) struct Shards {
     cells: Box<[Padded]>,
-    /// What requests are routed by; whoever executes holds it for a turn.
+    /// The view by which requests are routed. A thread holds the read lock for a whole batch.
     routes: RwLock<Option<Arc<View>>>,
-    /// Whether there are any.
+    /// Whether `routes` is set.
     is_routed: AtomicBool,
-    /// What shards want told.
+    /// The outputs of the shards that await delivery.
     pub(crate) post: SharedOutbox,
 }
 
 impl Shards {
-    /// Puts a lock around each cell.
+    /// Puts each shard behind a lock.
     ///
     /// # Panics
     ///
-    /// Unless their number is a power of two.
+    /// Panics unless the number of shards is a power of two.
     #[must_use]
     pub(crate) fn new(cells: Vec<ShardState>) -> Self {
         assert!(cells.len().is_power_of_two(), "a slot's shard is found with a mask");
@@ -53,8 +53,8 @@ impl Shards {
         }
     }
 
-    /// Has requests routed by `view` from now on. `prepare` is called while no turn is under way, so that nobody who takes
-    /// the node for alone meets a shard that is not.
+    /// Routes requests by `view` from now on. `prepare` runs while no batch is in progress, so a
+    /// batch that assumes a standalone node never sees a replicated shard.
     pub(crate) fn route_by(&self, view: Arc<View>, prepare: impl FnOnce()) {
         self.route_if(view, || {
             prepare();
@@ -62,7 +62,7 @@ impl Shards {
         });
     }
 
-    /// As [`Shards::route_by`], unless `prepare` says that nothing is to change.
+    /// Like [`Shards::route_by`], but changes nothing if `prepare` returns false.
     pub(crate) fn route_if(&self, view: Arc<View>, prepare: impl FnOnce() -> bool) {
         let mut routes = self.routes.write();
         if prepare() {
@@ -72,13 +72,14 @@ impl Shards {
         }
     }
 
-    /// Whether there are other members, who may have to be told something.
+    /// Returns whether requests are routed, which is the case once the node is no longer
+    /// standalone.
     #[inline]
     pub(crate) fn is_routed(&self) -> bool {
         self.is_routed.load(Ordering::Relaxed)
     }
 
-    /// Ends the leases that this node holds if its clock cannot be trusted.
+    /// Drops the leases that this node holds if the clock has jumped.
     pub(crate) fn check_clock(&self, clock: &mut Clock) {
         if clock.has_jumped()
             && let Some(view) = &*self.routes.read()
@@ -87,7 +88,7 @@ impl Shards {
         }
     }
 
-    /// Whether this node is `member`. Not to be asked by who holds the routes.
+    /// Returns whether this node is `member`. The caller must not hold the `routes` lock.
     pub(crate) fn is_me(&self, member: Member) -> bool {
         self.routes.read().as_ref().is_some_and(|view| view.me == member)
     }

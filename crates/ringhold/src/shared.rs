@@ -1,4 +1,4 @@
-//! What the workers share.
+//! The state shared by all threads of a node.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -11,37 +11,39 @@ use crate::settings::{Drain, IoUring};
 use crate::shards::Shards;
 use crate::watchdog::Pulses;
 
-/// What every worker can reach.
+/// The state that every worker can access.
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) node: NodeState,
     pub(crate) shards: Shards,
-    /// What is known of the cluster.
+    /// The cluster state that the cluster thread publishes.
     pub(crate) board: MemberStatus,
-    /// What entries may take while the cluster has no setting for that, in bytes; `None`: that is not for the cluster to say.
+    /// The memory limit for entries in bytes while the cluster sets none. `None` if the cluster's
+    /// setting does not apply to this node.
     pub(crate) memory: Option<u64>,
-    /// When a connection is given up in the middle of a request, or of an answer that is not read.
+    /// Timeout for a connection that stalls in the middle of a request or does not read its reply.
     pub(crate) stall_timeout: Duration,
-    /// How long a stop waits for requests of the control plane.
+    /// How long a shutdown waits for control plane requests.
     pub(crate) drain_timeout: Duration,
-    /// What others must have before it leaves.
+    /// Which data other nodes must take over before this node leaves.
     pub(crate) drain: Drain,
-    /// Whether workers serve many connections with one system call, where the system has it.
+    /// Whether workers batch their socket calls with `io_uring` where it is available.
     pub(crate) io_uring: IoUring,
     /// The number of workers.
     pub(crate) workers: usize,
-    /// Whether they make progress.
+    /// The start time of each worker's current batch, for detecting hung workers.
     pub(crate) pulses: Pulses,
-    /// The Unix sockets that are listened on, by protocol: HTTP, RESP, and its cluster view. No other node is told of them.
+    /// The paths of the Unix socket listeners for HTTP, RESP and cluster RESP, in that order. They
+    /// are not announced to other nodes.
     pub(crate) unix_listeners: [Vec<String>; 3],
-    /// The number that the next connection gets.
+    /// The id of the next client connection.
     pub(crate) client_id_next: AtomicU64,
-    /// The connections of RESP's standalone view that were closed because the node stops.
+    /// Number of standalone RESP connections that were closed by a shutdown.
     pub(crate) standalone_closed_count: AtomicU64,
 }
 
 impl Shared {
-    /// Counts a new connection and gives it a number; `None` when there are too many.
+    /// Counts a new connection and returns its id, or `None` if the connection limit is reached.
     pub(crate) fn admit(&self, worker: usize) -> Option<u64> {
         let most = self.node.tunables.connections_max.load(Ordering::Relaxed);
         if self.node.process.connections.fetch_add(1, Ordering::Relaxed) >= most {
@@ -53,12 +55,12 @@ impl Shared {
         Some(self.client_id_next.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// Counts a connection that is gone.
+    /// Counts a closed connection.
     pub(crate) fn left(&self) {
         self.node.process.connections.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// A connection without a request for so long is closed; `None`: never.
+    /// Returns the time after which an idle connection is closed, or `None` if there is no limit.
     pub(crate) fn idle_timeout(&self) -> Option<Duration> {
         let millis = self.node.tunables.idle_timeout_ms.load(Ordering::Relaxed);
         (millis > 0).then(|| Duration::from_millis(millis))

@@ -1,21 +1,23 @@
-//! Whether the workers make progress: each says when its turn began, and the cluster's thread looks.
+//! Detects hung workers. Each worker records when its batch began, and the cluster thread checks
+//! those times.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use ringhold_types::time::Instant;
 
-/// A worker hangs whose turn takes longer: the longest step of one takes milliseconds, and writes that wait for it are in doubt after five seconds.
+/// A worker whose batch takes longer than this is considered hung. The longest normal step takes
+/// milliseconds, and writes that wait for the worker are in doubt after five seconds.
 const TURN_MAX: Duration = Duration::from_secs(2);
-/// When the turn of a worker began that waits for events, or has ended.
+/// The recorded start time of a worker that is waiting for events or has exited.
 const NEVER: Instant = Instant(u64::MAX);
 
-/// When a worker's turn began, in a cache line of its own.
+/// The start time of one worker's batch, on its own cache line.
 #[derive(Debug)]
 #[repr(align(128))]
 struct Pulse(AtomicU64);
 
-/// Those of all workers.
+/// The batch start times of all workers.
 #[derive(Debug)]
 pub(crate) struct Pulses(Box<[Pulse]>);
 
@@ -24,19 +26,19 @@ impl Pulses {
         Self((0..workers).map(|_| Pulse(AtomicU64::new(NEVER.0))).collect())
     }
 
-    /// A turn of `worker` begins.
+    /// Records that `worker` has started a batch.
     #[inline]
     pub(crate) fn begin(&self, worker: usize, now: Instant) {
         self.0[worker].0.store(now.0, Ordering::Relaxed);
     }
 
-    /// It is over.
+    /// Records that `worker` has finished its batch.
     #[inline]
     pub(crate) fn end(&self, worker: usize) {
         self.begin(worker, NEVER);
     }
 
-    /// A worker whose turn has taken longer than [`TURN_MAX`].
+    /// Returns a worker whose batch has been running for longer than [`TURN_MAX`], if any.
     pub(crate) fn hung(&self, now: Instant) -> Option<usize> {
         let began = |pulse: &Pulse| Instant(pulse.0.load(Ordering::Relaxed));
         self.0.iter().position(|pulse| now.since(began(pulse)) > TURN_MAX)

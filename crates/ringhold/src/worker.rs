@@ -1,4 +1,4 @@
-//! The sockets: listeners and workers.
+//! Client I/O: listeners, connections and the workers' event loops.
 
 mod accept;
 mod closing;

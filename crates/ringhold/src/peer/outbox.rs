@@ -1,12 +1,14 @@
-//! What shards and workers want told to other members, and to the workers whose clients wait.
+//! The node's shared outbox: messages for other members, and notifications for workers whose
+//! clients are waiting.
 //!
-//! Any thread may step a shard: a worker that executes or reads what other members sent, or the cluster's thread. What comes of
-//! it is put here while the shard's lock is held, so that the messages about a slot leave in the slot's order, and carried on
-//! ([`SharedOutbox::deliver`]) when it is not. What is for a member that is connected is sent on the connection by whoever carries it on;
-//! the cluster's thread takes the rest. Workers are written to.
+//! Any thread may step a shard, either a worker or the cluster thread. It queues the outputs here
+//! while it holds the shard's lock, which keeps each slot's messages in order, and calls
+//! [`SharedOutbox::deliver`] after releasing the lock. The delivering thread writes directly to
+//! connected members and posts to the workers' mailboxes. The cluster thread takes everything else.
 //!
-//! Bounds: what waits here was executed by workers in one turn each, and is taken by the cluster's thread at once; a slot's
-//! unanswered operations are bounded where they are kept. Long answers to other members are made only while few wait ([`SharedOutbox::unsent_len`]).
+//! The outbox is bounded: it holds at most one batch per worker, and the cluster thread drains it
+//! promptly. The slot logs limit unacknowledged operations, and large replies to other members are
+//! produced only while few are queued ([`SharedOutbox::unsent_len`]).
 
 use std::collections::BTreeMap;
 use std::mem;
@@ -26,26 +28,26 @@ use ringhold_types::slot::Slot;
 use crate::cluster::PeerWriter;
 use crate::worker::mailbox::{Mail, Mailbox};
 
-/// A shard keeps memory for so many messages.
+/// Capacity, in messages, to which a shard's outbox shrinks after it is drained.
 const OUTBOX_KEPT: usize = 256;
 
-/// What other members are to be told.
+/// Outputs for other members and for the cluster thread.
 #[derive(Debug, Default)]
 pub(crate) struct Outgoing {
-    /// About slots.
+    /// Replication messages.
     pub(crate) messages: Frames,
-    /// Requests of clients and answers to them, each a frame, in this order for each member.
+    /// Frames of forwarded requests and their replies, in order for each member.
     pub(crate) requests: Vec<(Member, Vec<u8>)>,
-    /// What operators want of the metadata leader.
+    /// Operator commands for the metadata leader.
     pub(crate) commands: Vec<Command>,
-    /// An operator wants this node to decide alone.
+    /// Whether an operator has requested a forced takeover by this node.
     pub(crate) takes_over: bool,
-    /// Copies that failed a check, and which.
+    /// Replicas that were invalidated, with the check that failed.
     pub(crate) voided: Vec<(Slot, &'static str)>,
 }
 
 impl Outgoing {
-    /// The connections that are to carry something.
+    /// Returns the channels that have something to send.
     fn due(&self) -> Vec<Channel> {
         let mut due: Vec<_> = self.messages.channels().collect();
         for (to, _) in &self.requests {
@@ -56,7 +58,7 @@ impl Outgoing {
         due
     }
 
-    /// Takes all, but for what these channels are to carry.
+    /// Takes everything except the frames for the channels that satisfy `is_kept`.
     fn take_but_for(&mut self, is_kept: impl Fn(&Channel) -> bool) -> Self {
         let mut taken = mem::take(self);
         for channel in taken.messages.channels().filter(&is_kept).collect::<Vec<_>>() {
@@ -67,7 +69,7 @@ impl Outgoing {
         taken
     }
 
-    /// Takes out what one of them is to carry.
+    /// Takes the frames for one channel.
     fn take_for(&mut self, (to, lane): Channel) -> Vec<Vec<u8>> {
         if lane != Lane::Requests {
             return self.messages.take_for((to, lane));
@@ -76,7 +78,7 @@ impl Outgoing {
         of_member.map(|(_, frame)| frame).collect()
     }
 
-    /// Whether there is nothing.
+    /// Returns whether nothing is queued.
     pub(crate) fn is_empty(&self) -> bool {
         self.messages.is_empty()
             && self.requests.is_empty()
@@ -86,42 +88,43 @@ impl Outgoing {
     }
 }
 
-/// What the workers are to be told.
+/// Pending notifications for the workers.
 #[derive(Debug, Default)]
 struct Told {
     released: Vec<(Ticket, Release)>,
-    /// Whether requests that were held may be tried again.
+    /// Whether held requests can be retried.
     is_ready: bool,
 }
 
-/// The post of a node.
+/// The outbox shared by all threads of a node.
 #[derive(Debug, Default)]
 pub(crate) struct SharedOutbox {
     outgoing: Mutex<Outgoing>,
     told: Mutex<Told>,
-    /// Whether something was put here that [`SharedOutbox::deliver`] has not carried on since.
+    /// Whether anything has been queued since the last [`SharedOutbox::deliver`].
     is_due: AtomicBool,
-    /// The ways to members that are connected. Whoever has the lock of one takes what is to go there, so that it leaves in its
-    /// order.
+    /// The writers of connected members. A thread takes a channel's frames only while it holds the
+    /// writer's lock, which preserves their order.
     channels: RwLock<BTreeMap<Channel, Arc<Mutex<PeerWriter>>>>,
-    /// Of the cluster's thread.
+    /// Wakes the cluster thread.
     bell: OnceLock<Arc<Waker>>,
-    /// Of each worker, and of the control plane.
+    /// The mailbox of each worker, followed by that of the control plane.
     workers: OnceLock<Box<[Arc<Mailbox>]>>,
 }
 
 impl SharedOutbox {
-    /// Says who is to be woken when there is something for other members; once.
+    /// Sets the waker of the cluster thread. Only the first call has an effect.
     pub(crate) fn connect_cluster(&self, bell: Arc<Waker>) {
         drop(self.bell.set(bell));
     }
 
-    /// Says where the workers read their mail, and behind them the control plane; once.
+    /// Sets the mailboxes of the workers, followed by that of the control plane. Only the first
+    /// call has an effect.
     pub(crate) fn connect_workers(&self, workers: Vec<Arc<Mailbox>>) {
         drop(self.workers.set(workers.into()));
     }
 
-    /// Takes what a shard wants done; its lock is held.
+    /// Drains a shard's outbox. The caller must hold the shard's lock.
     pub(crate) fn take_from(&self, outbox: &mut Outbox) {
         if outbox.messages.is_empty() && outbox.events.is_empty() {
             return;
@@ -135,7 +138,7 @@ impl SharedOutbox {
             let mut outgoing = self.outgoing.lock();
             for (to, message) in outbox.messages.drain(..) {
                 if Frames::is_long(&message) {
-                    // Others need not wait for that.
+                    // Encode a large message without the lock, so that other threads do not wait.
                     let frame = MutexGuard::unlocked(&mut outgoing, || message.to_bytes());
                     outgoing.messages.push_frame(to, &message, frame);
                 } else {
@@ -143,7 +146,7 @@ impl SharedOutbox {
                 }
             }
             drop(outgoing);
-            // A change of the map has all slots say something.
+            // A map change can make every slot send a message, so release the excess capacity.
             outbox.messages.shrink_to(OUTBOX_KEPT);
         }
         if outbox.events.is_empty() {
@@ -159,12 +162,13 @@ impl SharedOutbox {
         }
     }
 
-    /// A connection to a member is open, and nothing that was to be sent before is elsewhere; for the cluster's thread.
+    /// Lets any thread send directly on a newly opened connection. Only the cluster thread calls
+    /// this, after it has sent all earlier frames for the channel.
     pub(crate) fn open_channel(&self, channel: Channel, outlet: Arc<Mutex<PeerWriter>>) {
         self.channels.write().insert(channel, outlet);
     }
 
-    /// Sends what is for members that are connected.
+    /// Sends the queued frames for connected members.
     fn send(&self) {
         let due = self.outgoing.lock().due();
         if due.is_empty() {
@@ -185,7 +189,7 @@ impl SharedOutbox {
                 if is_answer { outlet.send_answer(frame) } else { outlet.send(frame) }.err()
             };
             let refused: Vec<_> = frames.into_iter().filter_map(refuse).collect();
-            // Of a broken connection the cluster's thread is told.
+            // The cluster thread learns of a broken connection from its own events.
             drop(outlet.flush());
             drop(outlet);
             if channel.1 == Lane::Requests {
@@ -194,16 +198,17 @@ impl SharedOutbox {
         }
     }
 
-    /// Takes a frame about a client's request for another member.
+    /// Queues a forwarded request or reply for another member.
     pub(crate) fn send_request(&self, to: Member, frame: Vec<u8>) {
         self.outgoing.lock().requests.push((to, frame));
         self.is_due.store(true, Ordering::Release);
     }
 
-    /// The bytes of answers of this `length` that wait to be sent to another member.
+    /// Returns the bytes of replies in the size class `length` that are waiting to be sent to `to`.
     pub(crate) fn unsent_len(&self, to: Member, length: Length) -> usize {
         let channels = self.channels.read();
-        // Held meanwhile, so that none is on its way from here to there.
+        // Hold the writer's lock so that no frame moves from the outbox to the writer while
+        // counting.
         let outlet = channels.get(&(to, Lane::Requests)).map(|outlet| outlet.lock());
         let outgoing = self.outgoing.lock();
         let of_member = outgoing.requests.iter().filter(|(member, _)| *member == to);
@@ -211,7 +216,8 @@ impl SharedOutbox {
         here + outlet.map_or(0, |outlet| outlet.answers_len(length))
     }
 
-    /// The bytes of answers of `from` and of this `length` that wait in mailboxes.
+    /// Returns the bytes of replies from `from` in the size class `length` that are waiting in
+    /// mailboxes.
     pub(crate) fn unread_len(&self, from: Member, length: Length) -> usize {
         self.workers
             .get()
@@ -221,30 +227,35 @@ impl SharedOutbox {
             .sum()
     }
 
-    /// Sends an operator's command to the metadata leader. It may be lost: the map says whether it was done.
+    /// Sends an operator's command to the metadata leader. It may be lost, so the caller must check
+    /// the map for its effect.
     pub(crate) fn operate(&self, command: Command) {
         self.outgoing.lock().commands.push(command);
         self.ring();
     }
 
-    /// Has this node decide alone, if there is no leader. It may be in vain: the map says whether it was done.
+    /// Requests that this node become the sole voter if there is no leader. This may fail, so the
+    /// caller must check the map.
     pub(crate) fn take_over(&self) {
         self.outgoing.lock().takes_over = true;
         self.ring();
     }
 
-    /// Wakes the cluster's thread. A bell that cannot be rung is looked at with the next tick.
+    /// Wakes the cluster thread. If that fails, the thread finds the work on its next tick.
     fn ring(&self) {
         drop(self.bell.get().map(|bell| bell.wake()));
     }
 
-    /// Whether there is something for [`SharedOutbox::deliver`].
+    /// Returns whether [`SharedOutbox::deliver`] has work to do.
     pub(crate) fn is_due(&self) -> bool {
         self.is_due.load(Ordering::Acquire)
     }
 
-    /// Tells the workers what came of the shards' steps, and wakes the cluster's thread if there is something for it. To be
-    /// called soon after each turn, and by the cluster's thread after what it did; no lock of a shard may be held.
+    /// Notifies the workers, sends to connected members, and wakes the cluster thread if anything
+    /// is left for it.
+    ///
+    /// Workers call this soon after each batch, and the cluster thread after its own work. The
+    /// caller must not hold a shard lock.
     pub(crate) fn deliver(&self) {
         self.is_due.store(false, Ordering::Release);
         let told = mem::take(&mut *self.told.lock());
@@ -271,7 +282,7 @@ impl SharedOutbox {
         }
     }
 
-    /// Takes out the replies of a worker that may leave, for that worker: it need not be woken for them.
+    /// Takes the released replies of `worker`. The worker calls this itself, which avoids a wakeup.
     pub(crate) fn take_released(&self, worker: usize) -> Vec<(Ticket, Release)> {
         let released = &mut self.told.lock().released;
         let is_its = |(ticket, _): &(Ticket, Release)| forward_frame::worker_of(*ticket) == worker;
@@ -281,53 +292,56 @@ impl SharedOutbox {
         released.extract_if(.., |it| is_its(it)).collect()
     }
 
-    /// Has one of the workers read the connection that is in `letter` from now on.
-    /// Those of different numbers have different ones, as long as there are any.
+    /// Hands the connection in `letter` to the worker at index `number` modulo the worker count,
+    /// which reads it from now on.
     pub(crate) fn lend(&self, number: usize, letter: Mail) {
-        // Behind them is the control plane.
+        // The last mailbox is the control plane's.
         let workers =
             self.workers.get().and_then(|all| all.split_last()).map_or(&[][..], |it| it.1);
         let idx = number.checked_rem(workers.len());
-        // Without a worker the cluster's thread reads it, or the one that is opened in its place.
+        // Without a worker, the cluster thread reads this connection or its replacement.
         if let Some(worker) = idx.and_then(|idx| workers.get(idx)) {
             worker.put(letter);
         }
     }
 
-    /// Has the workers look again at requests that could not be executed: something about the slots has changed.
+    /// Makes every worker retry its held requests after a change in the state of some slot.
     pub(crate) fn retry_held(&self) {
         for worker in self.workers.get().into_iter().flatten() {
             worker.put(Mail::Retry);
         }
     }
 
-    /// Takes what is for members that are not connected, and for the cluster's thread, whose this is.
+    /// Takes the outputs for unconnected members and for the cluster thread. Only the cluster
+    /// thread calls this.
     pub(crate) fn take(&self) -> Outgoing {
         self.send();
         let channels = self.channels.read();
-        // What was put here since has to leave the same way as what follows it.
+        // Frames queued for a connected member since the send must stay here, to keep their order
+        // with later frames.
         self.outgoing.lock().take_but_for(|channel| channels.contains_key(channel))
     }
 
-    /// Connections were closed: what was to go on one of them is the cluster's thread's; for that.
+    /// Removes the channels of closed connections, so that their frames go to the cluster thread.
+    /// Only that thread calls this.
     pub(crate) fn forget_closed(&self) {
         self.channels.write().retain(|_, outlet| outlet.lock().is_open());
     }
 
-    /// A frame about a client's request has come from `from`.
+    /// Posts a forwarded request or reply from `from` to the responsible worker.
     pub(crate) fn request_came(&self, from: Member, frame: Vec<u8>) {
         if let Some(worker) = self.mailbox_for(from, &frame) {
             worker.put(Mail::Request { from, frame });
         }
     }
 
-    /// Who is to have such a frame.
+    /// Returns the mailbox of the worker that must handle a forwarded request or reply.
     pub(crate) fn mailbox_for(&self, from: Member, frame: &[u8]) -> Option<&Arc<Mailbox>> {
         let workers = self.workers.get()?;
         workers.get(forward_frame::worker_for(from, frame, workers.len().saturating_sub(1))?)
     }
 
-    /// These frames were never sent, and will not be.
+    /// Notifies the originating workers that these requests were not sent and never will be.
     pub(crate) fn requests_unsent(&self, frames: &[Vec<u8>]) {
         for frame in frames {
             if let Some(ticket) = forward_frame::ticket_of(frame)
@@ -339,8 +353,8 @@ impl SharedOutbox {
         }
     }
 
-    /// What was sent to `to` about clients' requests and is not answered by now may have been lost, or its answer; for the
-    /// cluster's thread.
+    /// Notifies all workers that unanswered requests to `to`, or their replies, may have been lost.
+    /// Only the cluster thread calls this.
     pub(crate) fn requests_lost(&self, to: Member) {
         for worker in self.workers.get().into_iter().flatten() {
             worker.put(Mail::Lost { to });

@@ -1,8 +1,8 @@
-//! The way in of a connection on which another node tells of slots, for the worker that reads it.
+//! The reading half of a replication connection, which a worker owns (docs/design/peer-io.md).
 //!
-//! The cluster's thread accepts connections and finds out who is there. What is said about slots it leaves to workers, which
-//! have the shards: a write and its acknowledgement then wake no thread but those that serve clients, and leave with what else these
-//! have to say. (docs/decisions/0065-workers-read-what-concerns-slots.md)
+//! The cluster thread accepts and authenticates connections, and then leaves replication traffic to
+//! the workers, which already use the shards. A write and its acknowledgment thus wake only threads
+//! that serve clients, and are batched with those threads' other output.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -17,36 +17,39 @@ use ringhold_types::id::Member;
 use super::connection::{Connection, READ_LEN, next_frame};
 use super::writer::{HEAD_LEN, PeerWriter};
 
-/// A connection that a worker's event loop is told of.
+/// A peer connection that a worker's event loop polls.
 pub(crate) trait Watched {
-    /// Has the kernel tell when something comes.
+    /// Registers the connection for readable events.
     ///
     /// # Errors
     ///
-    /// It refuses to, or the connection is gone.
+    /// Fails if the kernel rejects the registration or the connection is closed.
     fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()>;
 
-    /// The other side has ended it: there is the rest to be read, and its end, of which the kernel tells no more.
+    /// Records that the peer has closed its side. No further event will arrive, so the remaining
+    /// data must be read up to the EOF.
     fn note_end(&mut self);
 
-    /// Whether it was closed by another thread, of which the kernel tells nothing.
+    /// Returns whether another thread has closed the connection, which produces no event.
     fn is_gone(&self) -> bool;
 }
 
-/// A connection about slots that a worker reads.
+/// A replication connection that a worker reads.
 #[derive(Debug)]
 pub(crate) struct ReplicationReader {
     connection: Connection,
-    /// Who speaks.
+    /// The sending member.
     from: Member,
-    /// To whom: this process, as long as it is that member.
+    /// The member that the connection addresses. It is valid only while this process is that
+    /// member.
     to: Member,
-    /// What came and is no whole frame yet.
+    /// Received bytes that do not form a complete frame yet.
     rest: Vec<u8>,
     has_come: Arc<AtomicBool>,
 }
 
-/// What the cluster's thread keeps of it. Without this the connection ends.
+/// The cluster thread's handle to a detached replication connection. Dropping it shuts the
+/// connection down.
 #[derive(Debug)]
 pub(crate) struct Lent {
     outlet: Arc<Mutex<PeerWriter>>,
@@ -61,27 +64,27 @@ impl Drop for Lent {
 }
 
 impl Lent {
-    /// Who is there, if something has come since the last call.
+    /// Returns the peer if it has sent anything since the last call.
     pub(crate) fn heard(&self) -> Option<Member> {
         self.has_come.swap(false, Ordering::Relaxed).then_some(self.from)
     }
 
-    /// Whether it has ended.
+    /// Returns whether the connection has ended.
     pub(crate) fn is_over(&self) -> bool {
         !self.outlet.lock().is_open()
     }
 }
 
-/// Where a worker reads what comes, one connection after the other.
+/// A worker's read buffer, which all of its peer connections use in turn.
 #[derive(Debug, Default)]
 pub(crate) struct ReadBuffer {
-    /// What came last; messages may share it.
+    /// The bytes of the last read. Decoded messages may share this buffer.
     buffer: Arc<Vec<u8>>,
     pub(crate) messages: Vec<Message>,
 }
 
 impl ReadBuffer {
-    /// Room for one read, which no message shares.
+    /// Returns space for one read that no message shares.
     pub(crate) fn scratch(&mut self) -> &mut [u8] {
         if Arc::get_mut(&mut self.buffer).is_none_or(|buffer| buffer.len() < READ_LEN) {
             self.buffer = Arc::new(vec![0; READ_LEN]);
@@ -90,14 +93,14 @@ impl ReadBuffer {
     }
 }
 
-/// What a read brought.
+/// The state of a connection after a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
-    /// All that there was.
+    /// The socket has no more data for now.
     Dry,
-    /// Something, and there may be more.
+    /// The socket may have more data.
     More,
-    /// All that will ever come.
+    /// The connection is closed or broken.
     End,
 }
 
@@ -111,13 +114,14 @@ impl Watched for ReplicationReader {
     }
 
     fn is_gone(&self) -> bool {
-        // It is shut by others, and closed only here.
+        // Other threads only shut the socket down, which produces an event. Only this reader closes
+        // it.
         false
     }
 }
 
 impl ReplicationReader {
-    /// Of a connection between `from` and `to`.
+    /// Creates the reader and the cluster thread's handle for a connection from `from` to `to`.
     pub(crate) fn new(mut connection: Connection, (from, to): (Member, Member)) -> (Self, Lent) {
         let has_come = Arc::new(AtomicBool::new(true));
         let outlet = Arc::clone(&connection.outlet);
@@ -126,17 +130,17 @@ impl ReplicationReader {
         (Self { connection, from, to, rest, has_come }, lent)
     }
 
-    /// Who speaks.
+    /// Returns the sending member.
     pub(crate) fn from(&self) -> Member {
         self.from
     }
 
-    /// To whom.
+    /// Returns the member that the connection addresses.
     pub(crate) fn to(&self) -> Member {
         self.to
     }
 
-    /// Reads once, and puts the messages that are whole into `basin`.
+    /// Reads once and stores the complete messages in `basin`.
     pub(crate) fn read(&mut self, basin: &mut ReadBuffer) -> Flow {
         basin.messages.clear();
         let len = match self.connection.stream.read(basin.scratch()) {
@@ -151,10 +155,10 @@ impl ReplicationReader {
         let is_sound = if self.rest.is_empty() {
             self.take_frames(buffer, len, messages)
         } else {
-            // The beginning of a frame came before: what is here goes behind it.
+            // Append to the partial frame from an earlier read.
             self.rest.extend_from_slice(&buffer[..len]);
             match next_frame(&self.rest) {
-                // A long one takes many reads, and is not to be copied with each.
+                // A large frame takes many reads, so avoid copying it on each.
                 Ok(None) => true,
                 Ok(Some(_)) => {
                     let joined = Arc::new(std::mem::take(&mut self.rest));
@@ -170,7 +174,8 @@ impl ReplicationReader {
         }
     }
 
-    /// Appends the messages of the whole frames in the first `len` bytes, and keeps what follows them; false: they are none.
+    /// Decodes the complete frames in the first `len` bytes into `messages` and keeps the
+    /// remainder. Returns false if the input is malformed.
     fn take_frames(
         &mut self,
         bytes: &Arc<Vec<u8>>,

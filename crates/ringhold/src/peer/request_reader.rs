@@ -1,8 +1,10 @@
-//! The way in of a connection on which another node sends its clients' requests, and answers to those of this one.
+//! The reading half of a connection that carries another node's forwarded requests and its replies
+//! to this node's (docs/design/peer-io.md).
 //!
-//! A worker reads it, so that no client waits for what the cluster's thread does with maps and transfers. What is said about slots is
-//! said again, an answer is not. So here that thread keeps its hand on the connection: it reads what has arrived before it has requests
-//! given up, and goes on with the connection when the worker leaves it. (docs/decisions/0073-workers-read-requests.md)
+//! A worker reads it, so that clients never wait for the cluster thread's work on maps and
+//! transfers. Unlike replication messages, replies are not retransmitted, so the cluster thread
+//! keeps shared access. It reads what has arrived before it gives up on requests, and takes the
+//! connection back when the worker releases it.
 
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -17,19 +19,21 @@ use ringhold_types::id::Member;
 use super::connection::{Came, Connection, KERNEL_LEN, READ_LEN};
 use super::replication_reader::{Flow, Watched};
 
-/// So many reads take all that the kernel has kept of a connection, which is twice what it was told. With fewer, long values
-/// would come slowly to a worker whose turns are long, and all else behind them.
+/// Number of reads that drain the kernel's receive buffer, which is twice the configured size. With
+/// fewer, a worker with long batches would receive large values slowly and delay everything behind
+/// them.
 const READS_MAX: usize = 2 * KERNEL_LEN / READ_LEN + 1;
 
-/// What a worker and the cluster's thread both have.
+/// The state shared by the worker and the cluster thread.
 #[derive(Debug)]
 struct Receiver {
-    /// Who speaks.
+    /// The sending member.
     from: Member,
-    /// `None`: it was taken back. Frames are handed on under this lock, and so in their order.
+    /// `None` once the cluster thread has taken the connection back. Frames are passed on under
+    /// this lock, which keeps them in order.
     connection: Mutex<Option<Connection>>,
     has_come: AtomicBool,
-    /// Whether the worker reads it no longer.
+    /// Whether the worker has stopped reading the connection.
     is_left: AtomicBool,
 }
 
@@ -55,7 +59,8 @@ impl Receiver {
     }
 }
 
-/// A connection of requests that a worker reads. Who drops this leaves it to the cluster's thread.
+/// A request connection that a worker reads. Dropping it returns the connection to the cluster
+/// thread.
 #[derive(Debug)]
 pub(crate) struct RequestInlet {
     receiver: Arc<Receiver>,
@@ -65,13 +70,14 @@ pub(crate) struct RequestInlet {
 impl Drop for RequestInlet {
     fn drop(&mut self) {
         self.receiver.is_left.store(true, Ordering::Release);
-        // Without the bell it is seen with the next tick.
+        // If the wake fails, the cluster thread notices on its next tick.
         drop(self.bell.wake());
     }
 }
 
 impl RequestInlet {
-    /// Of a connection on which `from` speaks; `bell` is that of the cluster's thread.
+    /// Creates the reader and the cluster thread's handle for a connection from `from`. `bell`
+    /// wakes the cluster thread.
     pub(crate) fn new(
         connection: Connection,
         from: Member,
@@ -82,7 +88,8 @@ impl RequestInlet {
         (Self { receiver: Arc::clone(&receiver), bell }, LentRequests(receiver))
     }
 
-    /// Reads what has arrived, through `scratch` of [`READ_LEN`], and hands each whole frame to `take`, with who has sent it.
+    /// Reads the available data through `scratch`, which has [`READ_LEN`] bytes, and passes each
+    /// complete frame and its sender to `take`.
     pub(crate) fn read(&self, scratch: &mut [u8], take: impl FnMut(Member, &[u8])) -> Flow {
         self.receiver.read(scratch, take)
     }
@@ -92,7 +99,8 @@ impl Watched for RequestInlet {
     fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         let connection = self.receiver.connection.lock();
         let stream = &connection.as_ref().ok_or(io::ErrorKind::NotConnected)?.stream;
-        // By its descriptor: the stream would belong to this queue for good.
+        // Register the raw descriptor, because mio would tie the stream to this event queue
+        // permanently.
         registry.register(&mut SourceFd(&stream.as_raw_fd()), token, Interest::READABLE)
     }
 
@@ -107,7 +115,7 @@ impl Watched for RequestInlet {
     }
 }
 
-/// What the cluster's thread keeps of it. Without this the connection ends.
+/// The cluster thread's handle to a detached request connection. Dropping it closes the connection.
 #[derive(Debug)]
 pub(crate) struct LentRequests(Arc<Receiver>);
 
@@ -118,27 +126,28 @@ impl Drop for LentRequests {
 }
 
 impl LentRequests {
-    /// Who speaks.
+    /// Returns the sending member.
     pub(crate) fn from(&self) -> Member {
         self.0.from
     }
 
-    /// Who is there, if a frame has come since the last call.
+    /// Returns the peer if it has sent a frame since the last call.
     pub(crate) fn heard(&self) -> Option<Member> {
         self.0.has_come.swap(false, Ordering::Relaxed).then_some(self.0.from)
     }
 
-    /// As [`RequestInlet::read`], in place of the worker.
+    /// Reads on behalf of the worker, like [`RequestInlet::read`].
     pub(crate) fn read(&self, scratch: &mut [u8], take: impl FnMut(Member, &[u8])) -> Flow {
         self.0.read(scratch, take)
     }
 
-    /// Whether no worker reads it any more.
+    /// Returns whether the worker has released the connection.
     pub(crate) fn is_left(&self) -> bool {
         self.0.is_left.load(Ordering::Acquire)
     }
 
-    /// The connection, of which the worker gets nothing more; once.
+    /// Takes the connection back, after which the worker reads nothing more. Returns `None` on
+    /// later calls.
     pub(crate) fn take_back(&self) -> Option<Connection> {
         self.0.connection.lock().take()
     }

@@ -1,8 +1,9 @@
-//! The way out of a connection to another node, for everybody who has something to send.
+//! The sending half of a peer connection, shared by all threads.
 //!
-//! The cluster's thread has the connection. Workers send on it themselves what their turns have brought
-//! ([`crate::peer::outbox::SharedOutbox`]): to wake a thread for that costs more than the frames. What the kernel does not take at once waits
-//! here, up to [`UNSENT_LEN_MAX`], until the cluster's thread hears that it takes more.
+//! The cluster thread owns the connection, but workers send the output of their batches themselves
+//! ([`crate::peer::outbox::SharedOutbox`]), because waking a thread costs more than sending the
+//! frames. Data that the kernel does not accept at once is queued here, up to [`UNSENT_LEN_MAX`],
+//! until the cluster thread gets a writable event.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Write};
@@ -13,54 +14,56 @@ use socket2::Socket;
 
 use super::connection::FRAME_LEN_MAX;
 
-/// The bytes that say how long a frame is.
+/// Size of a frame's length prefix in bytes.
 pub(crate) const HEAD_LEN: usize = 4;
-/// The most bytes that wait for a node that does not read, beside the longest frame; one that would pass it is not taken,
-/// unless it is an answer.
+/// Maximum bytes queued for a peer that is not reading, not counting the longest frame. A frame
+/// that would exceed it is rejected unless it is a reply.
 const UNSENT_LEN_MAX: usize = 64 << 20;
-/// Shorter frames are put together in pieces of at least so many bytes; others are not copied.
+/// Frames shorter than this are coalesced into buffers of at least this size. Longer frames are
+/// queued without copying.
 const PIECE_LEN: usize = 16 << 10;
-/// The most pieces of one write.
+/// Maximum number of buffers in one vectored write.
 const PIECES_MAX: usize = 16;
 
-/// What leaves on a connection.
+/// The send queue and socket of a peer connection.
 #[derive(Debug)]
 pub(crate) struct PeerWriter {
-    /// The connection's socket; `None`: it is closed.
+    /// `None` once the connection is closed.
     socket: Option<Socket>,
-    /// What the kernel has not taken yet.
+    /// Buffers that the kernel has not fully accepted yet.
     pieces: VecDeque<Vec<u8>>,
-    /// The bytes of the first piece that it has taken.
+    /// Bytes of the first buffer that the kernel has accepted.
     sent: usize,
     unsent_len: usize,
-    /// All bytes that the kernel has taken.
+    /// Total bytes that the kernel has accepted.
     taken_len: u64,
-    /// The long answers that it has not taken whole, oldest first: what `taken_len` is once it has, and their bytes.
+    /// The large replies that are not fully sent, oldest first. Each holds the value of `taken_len`
+    /// at its end, and its size in bytes.
     answers: VecDeque<(u64, usize)>,
 }
 
 impl PeerWriter {
-    /// Of a connection with this socket, which does not block.
+    /// Creates a writer for a nonblocking socket.
     pub(crate) fn new(socket: Socket) -> Self {
         let (pieces, answers) = (VecDeque::new(), VecDeque::new());
         Self { socket: Some(socket), pieces, sent: 0, unsent_len: 0, taken_len: 0, answers }
     }
 
-    /// Whether what is sent may still arrive.
+    /// Returns whether the connection is still open.
     pub(crate) fn is_open(&self) -> bool {
         self.socket.is_some()
     }
 
-    /// Ends the connection, for who reads it too.
+    /// Shuts the connection down in both directions, which also ends its reader.
     pub(crate) fn shut(&mut self) {
         if let Some(socket) = &self.socket {
-            // Who reads it sees its end; one that has ended already needs none.
+            // The reader sees EOF. An error means that the connection has already ended.
             drop(socket.shutdown(Shutdown::Both));
         }
         self.close();
     }
 
-    /// Nothing leaves here any more.
+    /// Closes the writer and discards the queued data.
     pub(crate) fn close(&mut self) {
         self.socket = None;
         self.pieces.clear();
@@ -68,12 +71,12 @@ impl PeerWriter {
         self.unsent_len = 0;
     }
 
-    /// The bytes that wait to be sent.
+    /// Returns the number of queued bytes.
     pub(crate) fn unsent_len(&self) -> usize {
         self.unsent_len
     }
 
-    /// Those of them that are answers of this `length`.
+    /// Returns the queued bytes of replies in the size class `length`.
     pub(crate) fn answers_len(&self, length: Length) -> usize {
         length.sum(self.answers.iter().map(|&(_, len)| len))
     }
@@ -82,7 +85,7 @@ impl PeerWriter {
         self.pieces.iter().map(Vec::len).max().unwrap_or(0)
     }
 
-    /// Takes a frame to be sent with the next [`PeerWriter::flush`]; it comes back when too much waits already.
+    /// Queues a frame for the next [`PeerWriter::flush`], or returns it if the queue is full.
     pub(crate) fn send(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
         let len = self.unsent_len.saturating_add(frame.len());
         let is_too_much =
@@ -90,8 +93,9 @@ impl PeerWriter {
         if is_too_much { Err(frame) } else { self.push(frame) }
     }
 
-    /// Takes the answer to a request however much waits: nobody would send it again, and long ones are made only while few wait. It comes
-    /// back when it is longer than a frame may be.
+    /// Queues a reply regardless of the queue limit, because replies are never retransmitted and
+    /// large ones are produced only while few are queued. Returns the frame if it exceeds the
+    /// maximum frame length.
     pub(crate) fn send_answer(&mut self, frame: Vec<u8>) -> Result<(), Vec<u8>> {
         let len = long_answer_len(&frame);
         self.push(frame)?;
@@ -120,7 +124,7 @@ impl PeerWriter {
         Ok(())
     }
 
-    /// Takes bytes that are no frame, to be sent with the next [`PeerWriter::flush`].
+    /// Queues bytes without a length prefix for the next [`PeerWriter::flush`].
     pub(crate) fn send_bare(&mut self, bytes: Vec<u8>) {
         if !bytes.is_empty() {
             self.unsent_len += bytes.len();
@@ -128,18 +132,18 @@ impl PeerWriter {
         }
     }
 
-    /// Hands the kernel what it takes.
+    /// Writes as much queued data as the kernel accepts.
     ///
     /// # Errors
     ///
-    /// The connection is broken, which the cluster's thread is told by the kernel too.
+    /// Fails if the connection is broken. The cluster thread also gets an event for that.
     pub(crate) fn flush(&mut self) -> io::Result<()> {
         let Some(socket) = &mut self.socket else { return Ok(()) };
         while let Some(first) = self.pieces.front() {
             let mut slices = [IoSlice::new(&first[self.sent..]); PIECES_MAX];
             let count = self.pieces.len().min(PIECES_MAX);
             (1..count).for_each(|idx| slices[idx] = IoSlice::new(&self.pieces[idx]));
-            // One piece, as most are, is cheaper without a vector.
+            // A plain write is cheaper for the common case of one buffer.
             let written = if count == 1 {
                 socket.write(&slices[0])
             } else {

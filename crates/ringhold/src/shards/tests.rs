@@ -1,5 +1,6 @@
-//! Facts about shards that several threads use: under the machine's interleavings, and with `--cfg shuttle` under chosen
-//! ones (`RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/shuttle cargo test -p ringhold --lib shards::`).
+//! Concurrency tests of the shards, under the operating system's scheduler or, with
+//! `--cfg shuttle`, under controlled interleavings
+//! (`RUSTC_WORKSPACE_WRAPPER=$PWD/.ci/shuttle cargo test -p ringhold --lib shards::`).
 
 mod history;
 mod node;
@@ -23,7 +24,7 @@ use super::Shards;
 use history::{Done, Event, is_linearizable};
 use threads::{Body, check, together};
 
-/// Sixteen shards of small segments, quick to make.
+/// Sixteen shards with small segments, which are quick to create.
 const GEOMETRY: Geometry = Geometry {
     limit: 1 << 20,
     seg_len: 4096,
@@ -33,15 +34,15 @@ const GEOMETRY: Geometry = Geometry {
 };
 const THREADS: u64 = 3;
 
-/// What the threads of a scenario share.
+/// The state shared by the threads of a scenario.
 struct World {
     shards: Shards,
     budget: Arc<Budget>,
     seed: HashSeed,
     keys: Vec<String>,
-    /// The least length of a written value, which ends in its number.
+    /// Minimum length of a written value, which is a zero-padded number.
     value_len: usize,
-    /// Numbers calls and answers in the order in which they happen.
+    /// A logical clock that orders calls and returns.
     clock: AtomicU64,
     events: Mutex<Vec<Event>>,
 }
@@ -67,7 +68,7 @@ impl World {
         Key { namespace: NamespaceId::DEFAULT, bytes, at: self.seed.key(bytes) }
     }
 
-    /// Runs an operation on a key and records what it was answered, and when.
+    /// Runs an operation on a key and records its result with its call and return times.
     fn record(&self, key: usize, operation: impl FnOnce() -> Done) {
         let called = self.clock.fetch_add(1, Ordering::Relaxed);
         let done = operation();
@@ -92,7 +93,8 @@ impl World {
         seen
     }
 
-    /// Writes what `next` makes of the old number; `None` leaves the entry.
+    /// Writes the number that `next` computes from the old one. Returns it, or `None` if memory was
+    /// short and the entry is unchanged.
     fn write(&self, key: usize, now: Now, next: impl Fn(Option<u64>) -> u64) -> Option<u64> {
         let key = self.key(key);
         let mut written = 0;
@@ -101,7 +103,7 @@ impl World {
             with_room(cells, cell, now, |cell| {
                 cell.update(key, now, |old| {
                     written = next(old.as_ref().map(number_of));
-                    // Of different lengths, so that most writes need room.
+                    // Vary the length, so that most writes need to allocate.
                     let width = self.value_len + usize::try_from(written % 20).expect("a length");
                     text = format!("{written:0>width$}");
                     Decision::Put(Put {
@@ -134,7 +136,7 @@ impl World {
         was_there
     }
 
-    /// One operation drawn at random.
+    /// Runs one random operation.
     fn step(&self, prng: &mut Prng, reclaims: bool) {
         let key = usize::try_from(prng.below(self.keys.len() as u64)).expect("an index");
         let now = now(0);
@@ -158,7 +160,7 @@ impl World {
         }
     }
 
-    /// Records what may have taken any entry of the shard away.
+    /// Runs `work`, which may remove any entry of the shard, and records that for every key.
     fn reclaim(&self, slot: ringhold_types::slot::Slot, work: impl Fn(&mut ShardState) -> bool) {
         let called = self.clock.fetch_add(1, Ordering::Relaxed);
         Access::each(&self.shards).write(slot, |cell, _| work(cell));
@@ -168,7 +170,7 @@ impl World {
         self.events.lock().expect("nobody panics with it").extend(all);
     }
 
-    /// Lets threads of `steps` random operations loose on the keys.
+    /// Runs `steps` random operations on each of several threads.
     fn run(self: &Arc<Self>, seed: u64, steps: u64, reclaims: bool) {
         let body = |thread: u64| -> Body {
             let world = Arc::clone(self);
@@ -178,7 +180,7 @@ impl World {
         together((0..THREADS).map(body).collect());
     }
 
-    /// Every key has a history that fits one order, and the shards are sound.
+    /// Checks that every key's history is linearizable and that the shards' invariants hold.
     fn check(&self, may_vanish: bool) {
         let events = self.events.lock().expect("nobody panics with it");
         for (idx, key) in self.keys.iter().enumerate() {
@@ -197,14 +199,14 @@ impl World {
         );
     }
 
-    /// What the scenario itself has charged: all that no shard holds.
+    /// Returns the bytes that the test itself has charged to the budget, which no shard holds.
     fn charged(&self) -> u64 {
         let held: u64 = (0..GEOMETRY.shards).map(|idx| self.budget.held(idx)).sum();
         self.budget.used() - held
     }
 }
 
-/// So many milliseconds after the scenario began.
+/// Returns the time `ms` milliseconds after the start of the scenario.
 fn now(ms: u64) -> Now {
     let instant = Instant::default().after(Duration::from_millis(ms));
     Now { instant, unix_micros: 1_800_000_000_000_000 + 1000 * ms }
@@ -230,7 +232,7 @@ fn operations_on_a_key_happen_in_one_order() {
 fn shards_that_take_from_one_budget_stay_within_it() {
     check(|seed| {
         let world = World::new(&["{a}1", "{a}2", "{a}3", "{b}1", "{b}2", "{b}3"], 900);
-        // So little is left that nearly every write has to find room, in its own shard or in another one.
+        // Leave so little memory that almost every write must evict, from its own shard or another.
         let left = 4 * u64::try_from(GEOMETRY.seg_len).expect("a length") + 2 * 36 * 1024;
         let charged = world.budget.limit() - world.budget.used() - left;
         assert!(world.budget.charge(charged), "there was room");

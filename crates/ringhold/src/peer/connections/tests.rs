@@ -1,4 +1,4 @@
-//! Facts about a connection of requests that is lent to a worker.
+//! Tests of a request connection that has been detached for a worker to read.
 
 use std::io::{Read as _, Write as _};
 
@@ -11,15 +11,15 @@ use crate::cluster::{Flow, Watched as _};
 const FROM: Member = Member { node: NodeId(2), incarnation: Incarnation(1) };
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The three who have to do with it.
+/// The cluster thread's side, the worker's side and the peer's end of one connection.
 struct Parties {
-    /// That of the cluster's thread, and its bell.
+    /// The cluster thread's event queue and waker.
     poll: (Poll, Arc<Waker>),
     connections: Connections,
-    /// That of the worker.
+    /// The worker's event queue.
     worker: Poll,
     inlet: RequestInlet,
-    /// The other node's end.
+    /// The peer's end of the connection.
     peer: std::net::TcpStream,
 }
 
@@ -42,7 +42,7 @@ fn lent() -> Parties {
     Parties { poll: (poll, bell), connections, worker, inlet, peer }
 }
 
-/// Waits until the kernel has something to tell.
+/// Waits for at least one readiness event.
 fn told(poll: &mut Poll) -> Events {
     let mut events = Events::with_capacity(8);
     poll.poll(&mut events, Some(PATIENCE)).expect("the queue works");
@@ -50,14 +50,14 @@ fn told(poll: &mut Poll) -> Events {
     events
 }
 
-/// What one read of the worker brings.
+/// Reads once as the worker. Returns the concatenated frames and the read status.
 fn read(inlet: &RequestInlet) -> (Vec<u8>, Flow) {
     let mut bytes = Vec::new();
     let flow = inlet.read(&mut [0; 64], |_, frame| bytes.extend_from_slice(frame));
     (bytes, flow)
 }
 
-/// The frames that the cluster's thread reads until the connection has ended, put together.
+/// Reads as the cluster thread until the connection ends. Returns the concatenated frames.
 fn read_to_end(poll: &mut Poll, connections: &mut Connections) -> Vec<u8> {
     let mut bytes = Vec::new();
     while !connections.is_empty() {

@@ -1,24 +1,24 @@
-//! Whether what threads have seen of one key can have happened in one order: linearizability, decided by trying the
-//! orders (Wing and Gong, JPDC 1993).
+//! A linearizability checker for the history of one key, which searches the possible orders (Wing
+//! and Gong, JPDC 1993).
 
 use std::collections::BTreeSet;
 
-/// What an operation did and was answered.
+/// An operation and its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Done {
     Get(Option<u64>),
     Set(u64),
-    /// A write that found no room: it has not happened.
+    /// A write that failed for lack of memory and had no effect.
     Refused,
-    /// Whether there was an entry.
+    /// Holds whether the entry existed.
     Delete(bool),
-    /// The counter after it.
+    /// Holds the counter's new value.
     Increment(u64),
-    /// Something that may have taken the entry away: an eviction, or a tick.
+    /// An eviction or a tick, which may have removed the entry.
     Reclaim,
 }
 
-/// An operation on one key, and when it was called and answered.
+/// An operation on one key, with its call and return times.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Event {
     pub(super) key: usize,
@@ -27,8 +27,9 @@ pub(super) struct Event {
     pub(super) answered: u64,
 }
 
-/// Whether the events on `key` fit one order in which each stands between its call and its answer. An entry may vanish
-/// at a [`Done::Reclaim`], with `may_vanish` at any time.
+/// Returns whether the events on `key` have a valid sequential order in which each takes effect
+/// between its call and its return. An entry may disappear at a [`Done::Reclaim`], or at any time
+/// if `may_vanish` is set.
 pub(super) fn is_linearizable(events: &[Event], key: usize, may_vanish: bool) -> bool {
     let events: Vec<Event> = events.iter().copied().filter(|event| event.key == key).collect();
     assert!(events.len() <= 64, "a set of events fits a word");
@@ -43,7 +44,7 @@ pub(super) fn is_linearizable(events: &[Event], key: usize, may_vanish: bool) ->
         }
         let left = || (0..events.len()).filter(|idx| passed >> idx & 1 == 0);
         let first_answer = left().map(|idx| events[idx].answered).min().unwrap_or(u64::MAX);
-        // Whoever was called before anybody left was answered can be next.
+        // An operation can be next if it was called before any remaining operation returned.
         for idx in left().filter(|&idx| events[idx].called < first_answer) {
             let is_lost = may_vanish || events[idx].done == Done::Reclaim;
             for before in [Some(state), is_lost.then_some(None)].into_iter().flatten() {
@@ -56,7 +57,7 @@ pub(super) fn is_linearizable(events: &[Event], key: usize, may_vanish: bool) ->
     false
 }
 
-/// The state after an operation; `None`: it cannot have been answered so.
+/// Returns the state after an operation, or `None` if its result is impossible in `state`.
 fn apply(done: Done, state: Option<u64>) -> Option<Option<u64>> {
     match done {
         Done::Get(seen) => (seen == state).then_some(state),
@@ -80,10 +81,10 @@ fn only_what_fits_an_order_is_linearizable() {
     check(&[set, event(Done::Reclaim, 2, 3), event(Done::Get(None), 4, 5)], true);
     check(&[set, event(Done::Get(None), 2, 3), event(Done::Reclaim, 4, 5)], false);
     check(&[set, event(Done::Set(5), 2, 6), event(Done::Get(Some(5)), 3, 4)], true);
-    // Once somebody has seen the new value nobody sees the old one.
+    // Once a read has seen the new value, no later read may see the old one.
     let seen = [event(Done::Get(Some(5)), 3, 4), event(Done::Get(Some(1)), 5, 6)];
     check(&[set, event(Done::Set(5), 2, 9), seen[0], seen[1]], false);
-    // Two increments cannot both have been the first.
+    // Two increments cannot both return 1.
     let twice = event(Done::Increment(1), 0, 9);
     check(&[twice, twice], false);
     check(&[twice, event(Done::Increment(2), 0, 9)], true);

@@ -1,5 +1,5 @@
-//! Whole turns of several workers over the same shards: blocks that take read locks in ascending order, commands that
-//! hold several shards, and writes.
+//! Runs whole request batches of several workers on the same shards. Covers prefetch blocks, which
+//! take read locks in ascending order, commands that lock several shards, and writes.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use super::threads::{Body, check, together};
 use super::{GEOMETRY, THREADS, now};
 use crate::shards::Shards;
 
-/// A node, all of it but the sockets.
+/// A node without sockets.
 struct World {
     node: NodeState,
     shards: Shards,
@@ -84,9 +84,9 @@ impl Worker {
         Self { world: Arc::clone(world), turn: RequestBatch::new(&world.node, idx), one, idx }
     }
 
-    /// One turn in which these commands arrive, one a line; their answers.
+    /// Executes the commands in `lines`, one per line, as one batch and returns the replies.
     fn turn(&mut self, lines: &str) -> String {
-        // As clients send them: inline commands take no part in a block.
+        // Encode them as RESP arrays, because inline commands bypass the prefetch block.
         let word = |word: &str| format!("${}\r\n{word}\r\n", word.len());
         let command = |line: &str| -> String {
             let words: Vec<String> = line.split(' ').map(word).collect();
@@ -102,7 +102,7 @@ impl Worker {
         String::from_utf8(self.turn.output().bytes.clone()).expect("answers are text")
     }
 
-    /// Two numbers read in one turn.
+    /// Executes one batch and returns the two numbers in its replies.
     fn numbers(&mut self, lines: &str) -> (u64, u64) {
         let answers = self.turn(lines);
         let mut numbers = answers.lines().filter_map(|line| line.parse().ok());
@@ -122,7 +122,8 @@ fn what_holds_several_shards_is_seen_at_once_and_never_taken_back() {
         let mut writer = Worker::new(&world, 0);
         let mut reader = Worker::new(&world, 1);
         let mut counter = Worker::new(&world, 2);
-        // Keys of three shards, in either order: what is held is sorted first.
+        // The keys belong to three shards. Use both orders, because locks must be sorted before
+        // they are taken.
         let (a, b) = if seed.is_multiple_of(2) { ("a", "b") } else { ("b", "a") };
         let write: Body = Box::new(move || {
             for n in 1..4 {

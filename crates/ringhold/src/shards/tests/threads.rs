@@ -1,15 +1,16 @@
-//! Threads whose interleaving is shuttle's under `cfg(shuttle)`, and the machine's otherwise.
+//! Runs test threads under shuttle's scheduler with `cfg(shuttle)`, and under the operating
+//! system's otherwise.
 
-/// What one thread does.
+/// The body of one thread.
 pub(super) type Body = Box<dyn FnOnce() + Send>;
 
-/// Runs `scenario` often, each time with another seed and under another interleaving.
+/// Runs `scenario` many times with different seeds and interleavings.
 #[cfg(not(shuttle))]
 pub(super) fn check(scenario: fn(u64)) {
     (0..300).for_each(scenario);
 }
 
-/// Runs `bodies` at once and waits for all.
+/// Runs `bodies` concurrently and waits for all of them.
 #[cfg(not(shuttle))]
 pub(super) fn together(bodies: Vec<Body>) {
     std::thread::scope(|scope| {
@@ -20,8 +21,8 @@ pub(super) fn together(bodies: Vec<Body>) {
     });
 }
 
-/// Runs `scenario` under random interleavings, and under such as have few switches of which each is at a chosen place
-/// (PCT: Burckhardt and others, ASPLOS 2010).
+/// Runs `scenario` under random interleavings and under PCT, which places a few context switches at
+/// chosen points (Burckhardt et al., ASPLOS 2010).
 #[cfg(shuttle)]
 pub(super) fn check(scenario: fn(u64)) {
     use shuttle::rand::RngCore;
@@ -38,7 +39,7 @@ pub(super) fn check(scenario: fn(u64)) {
     run(PctScheduler::new(3, 5000), scenario);
 }
 
-/// Runs `bodies` at once and waits for all.
+/// Runs `bodies` concurrently and waits for all of them.
 #[cfg(shuttle)]
 pub(super) fn together(bodies: Vec<Body>) {
     let threads: Vec<_> = bodies.into_iter().map(shuttle::thread::spawn).collect();
