@@ -17,7 +17,7 @@ pub(crate) fn random_bytes<const LEN: usize>() -> io::Result<[u8; LEN]> {
     let mut bytes = [0; LEN];
     let len = rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
     if len != LEN {
-        return Err(io::Error::other("the system gave too few random bytes"));
+        return Err(io::Error::other("getrandom returned too few bytes"));
     }
     Ok(bytes)
 }

@@ -44,7 +44,7 @@ impl Shards {
     /// Panics unless the number of shards is a power of two.
     #[must_use]
     pub(crate) fn new(cells: Vec<ShardState>) -> Self {
-        assert!(cells.len().is_power_of_two(), "a slot's shard is found with a mask");
+        assert!(cells.len().is_power_of_two(), "the shard count is a power of two");
         Self {
             cells: cells.into_iter().map(|cell| Padded(RwLock::new(cell))).collect(),
             routes: RwLock::new(None),

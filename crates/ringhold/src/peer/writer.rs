@@ -180,8 +180,8 @@ mod tests {
 
     #[test]
     fn an_answer_is_taken_however_much_waits_and_counts_until_it_has_left() {
-        let (ours, mut theirs) = UnixStream::pair().expect("two sockets");
-        ours.set_nonblocking(true).expect("it is a socket");
+        let (ours, mut theirs) = UnixStream::pair().expect("a socket pair can be created");
+        ours.set_nonblocking(true).expect("the socket can be made nonblocking");
         let mut outlet = PeerWriter::new(ours.into());
         while outlet.send(vec![0; 1 << 20]).is_ok() {}
         let value = vec![0; 1 << 20];
@@ -191,29 +191,29 @@ mod tests {
         assert!(outlet.send_answer(answer).is_ok());
         while outlet.unsent_len() > 0 {
             assert_eq!([Length::Medium, Length::Large].map(|it| outlet.answers_len(it)), [0, len]);
-            outlet.flush().expect("it is open");
-            assert!(theirs.read(&mut piece).expect("it is open") > 0);
+            outlet.flush().expect("the connection is open");
+            assert!(theirs.read(&mut piece).expect("the connection is open") > 0);
         }
         assert_eq!(outlet.answers_len(Length::Large), 0);
     }
 
     #[test]
     fn frames_of_any_length_arrive_in_order_however_little_the_kernel_takes() {
-        let (near, mut far) = UnixStream::pair().expect("there are sockets");
-        near.set_nonblocking(true).expect("it is a socket");
+        let (near, mut far) = UnixStream::pair().expect("a socket pair can be created");
+        near.set_nonblocking(true).expect("the socket can be made nonblocking");
         let (mut outlet, mut expected) = (PeerWriter::new(near.into()), Vec::new());
         for (number, len) in
             (0..200).zip([0, 9, PIECE_LEN - 1, PIECE_LEN, 100_000].into_iter().cycle())
         {
             let frame = vec![number; len];
-            expected.extend(u32::try_from(len).expect("it is short").to_le_bytes());
+            expected.extend(u32::try_from(len).expect("the length fits in u32").to_le_bytes());
             expected.extend(&frame);
-            outlet.send(frame).expect("there is room");
+            outlet.send(frame).expect("the queue is not full");
         }
         let (mut came, mut scratch) = (Vec::<u8>::new(), [0; 7001]);
         while came.len() < expected.len() {
-            outlet.flush().expect("it is open");
-            let len = far.read(&mut scratch).expect("it is open");
+            outlet.flush().expect("the connection is open");
+            let len = far.read(&mut scratch).expect("the connection is open");
             came.extend(&scratch[..len]);
         }
         assert!(came == expected && outlet.unsent_len() == 0);

@@ -74,8 +74,8 @@ impl World {
         let done = operation();
         let answered = self.clock.fetch_add(1, Ordering::Relaxed);
         let event = Event { key, done, called, answered };
-        self.events.lock().expect("nobody panics with it").push(event);
-        assert!(self.budget.used() <= self.budget.limit(), "the limit holds at any time");
+        self.events.lock().expect("the lock is not poisoned").push(event);
+        assert!(self.budget.used() <= self.budget.limit(), "the memory limit is never exceeded");
     }
 
     fn get(&self, key: usize, now: Now) -> Option<u64> {
@@ -104,7 +104,7 @@ impl World {
                 cell.update(key, now, |old| {
                     written = next(old.as_ref().map(number_of));
                     // Vary the length, so that most writes need to allocate.
-                    let width = self.value_len + usize::try_from(written % 20).expect("a length");
+                    let width = self.value_len + usize::try_from(written % 20).expect("the length fits in usize");
                     text = format!("{written:0>width$}");
                     Decision::Put(Put {
                         value: Value::Bytes(text.as_bytes()),
@@ -132,13 +132,13 @@ impl World {
                 Decision::Delete
             })
         });
-        done.expect("a deletion needs no room");
+        done.expect("a delete needs no memory");
         was_there
     }
 
     /// Runs one random operation.
     fn step(&self, prng: &mut Prng, reclaims: bool) {
-        let key = usize::try_from(prng.below(self.keys.len() as u64)).expect("an index");
+        let key = usize::try_from(prng.below(self.keys.len() as u64)).expect("the index fits in usize");
         let now = now(0);
         let slot = self.key(key).at.slot;
         match prng.below(if reclaims { 12 } else { 10 }) {
@@ -167,7 +167,7 @@ impl World {
         let answered = self.clock.fetch_add(1, Ordering::Relaxed);
         let event = |key| Event { key, done: Done::Reclaim, called, answered };
         let all = (0..self.keys.len()).map(event);
-        self.events.lock().expect("nobody panics with it").extend(all);
+        self.events.lock().expect("the lock is not poisoned").extend(all);
     }
 
     /// Runs `steps` random operations on each of several threads.
@@ -182,11 +182,11 @@ impl World {
 
     /// Checks that every key's history is linearizable and that the shards' invariants hold.
     fn check(&self, may_vanish: bool) {
-        let events = self.events.lock().expect("nobody panics with it");
+        let events = self.events.lock().expect("the lock is not poisoned");
         for (idx, key) in self.keys.iter().enumerate() {
             let of_key = || events.iter().filter(|event| event.key == idx).collect::<Vec<_>>();
             let fits = is_linearizable(&events, idx, may_vanish);
-            assert!(fits, "{key} has no order: {:#?}", of_key());
+            assert!(fits, "the history of {key} is not linearizable: {:#?}", of_key());
         }
         let access = Access::each(&self.shards);
         access.read_each(ShardState::check_invariants);
@@ -195,7 +195,7 @@ impl World {
         assert_eq!(
             held,
             self.budget.used() - self.charged(),
-            "nothing is charged that nobody holds"
+            "all charged memory is held by a shard"
         );
     }
 
@@ -213,7 +213,7 @@ fn now(ms: u64) -> Now {
 }
 
 fn number_of(entry: &EntryRef<'_>) -> u64 {
-    let ValueRef::Bytes(bytes) = entry.value() else { panic!("no value is a large one") };
+    let ValueRef::Bytes(bytes) = entry.value() else { panic!("unexpected large value") };
     let digits = bytes.iter().position(|&byte| byte != b'0').unwrap_or(bytes.len() - 1);
     let number = number::parse_i64(&bytes[digits..]).expect("values are numbers");
     u64::try_from(number).expect("values are not negative")
@@ -233,9 +233,9 @@ fn shards_that_take_from_one_budget_stay_within_it() {
     check(|seed| {
         let world = World::new(&["{a}1", "{a}2", "{a}3", "{b}1", "{b}2", "{b}3"], 900);
         // Leave so little memory that almost every write must evict, from its own shard or another.
-        let left = 4 * u64::try_from(GEOMETRY.seg_len).expect("a length") + 2 * 36 * 1024;
+        let left = 4 * u64::try_from(GEOMETRY.seg_len).expect("the length fits in u64") + 2 * 36 * 1024;
         let charged = world.budget.limit() - world.budget.used() - left;
-        assert!(world.budget.charge(charged), "there was room");
+        assert!(world.budget.charge(charged), "the charge fits in the budget");
         world.run(seed, 8, false);
         world.check(true);
         assert_eq!(world.charged(), charged);
@@ -256,7 +256,7 @@ fn shards_that_ask_each_other_for_room_do_not_wait_for_each_other() {
                     asked += 1;
                     if asked < 3 { Err(UpdateError::NeedRoom { shard: other }) } else { Ok(()) }
                 });
-                assert_eq!((done, asked), (Ok(()), 3), "it asks until there is room");
+                assert_eq!((done, asked), (Ok(()), 3), "the write is retried until memory is free");
             })
         };
         together(vec![body(0, 1), body(1, 2), body(2, 0)]);

@@ -24,29 +24,29 @@ struct Parties {
 }
 
 fn lent() -> Parties {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let peer = std::net::TcpStream::connect(listener.local_addr().expect("it is bound"));
-    let peer = peer.expect("it is listened on");
-    peer.set_read_timeout(Some(PATIENCE)).expect("it is a socket");
-    let (stream, _) = listener.accept().expect("it was dialled");
-    stream.set_nonblocking(true).expect("it is a socket");
-    let [poll, worker] = [(); 2].map(|()| Poll::new().expect("there are event queues"));
-    let bell = Arc::new(Waker::new(poll.registry(), BELL).expect("there are descriptors"));
-    let registry = poll.registry().try_clone().expect("there are descriptors");
-    let mut connections = Connections::new(listener, registry, Secret::default()).expect("it can");
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
+    let peer = std::net::TcpStream::connect(listener.local_addr().expect("the listener has an address"));
+    let peer = peer.expect("the listener accepts connections");
+    peer.set_read_timeout(Some(PATIENCE)).expect("the timeout can be set");
+    let (stream, _) = listener.accept().expect("a connection is pending");
+    stream.set_nonblocking(true).expect("the socket can be made nonblocking");
+    let [poll, worker] = [(); 2].map(|()| Poll::new().expect("an event queue can be created"));
+    let bell = Arc::new(Waker::new(poll.registry(), BELL).expect("a waker can be created"));
+    let registry = poll.registry().try_clone().expect("the registry can be cloned");
+    let mut connections = Connections::new(listener, registry, Secret::default()).expect("the listener can be registered");
     connections.welcome(Instant(0), TcpStream::from_std(stream));
-    connections.all.get_mut(&ACCEPTED_FROM).expect("it is let in").stage = Stage::Open;
+    connections.all.get_mut(&ACCEPTED_FROM).expect("the connection was accepted").stage = Stage::Open;
     let mut inlet =
-        connections.lend_requests(ACCEPTED_FROM, FROM, Arc::clone(&bell)).expect("it is open");
-    inlet.register(worker.registry(), Token(0)).expect("it is open");
+        connections.lend_requests(ACCEPTED_FROM, FROM, Arc::clone(&bell)).expect("the connection is open");
+    inlet.register(worker.registry(), Token(0)).expect("the connection is open");
     Parties { poll: (poll, bell), connections, worker, inlet, peer }
 }
 
 /// Waits for at least one readiness event.
 fn told(poll: &mut Poll) -> Events {
     let mut events = Events::with_capacity(8);
-    poll.poll(&mut events, Some(PATIENCE)).expect("the queue works");
-    assert!(!events.is_empty(), "nothing came");
+    poll.poll(&mut events, Some(PATIENCE)).expect("polling succeeds");
+    assert!(!events.is_empty(), "timed out waiting for an event");
     events
 }
 
@@ -81,15 +81,15 @@ fn answers_that_have_arrived_are_read_once_also_when_their_worker_is_late() {
         bytes
     };
     assert_eq!(rest_of(&mut connections, FROM), b"");
-    assert_eq!(connections.heard_requests(), [], "to look is not to hear");
+    assert_eq!(connections.heard_requests(), [], "an empty read does not count as contact");
 
-    peer.write_all(b"\x01\0\0\0a\x01\0\0\0b\x02\0\0\0c").expect("it is open");
+    peer.write_all(b"\x01\0\0\0a\x01\0\0\0b\x02\0\0\0c").expect("the connection is open");
     told(&mut worker);
     assert_eq!(rest_of(&mut connections, Member::default()), b"");
     assert_eq!(rest_of(&mut connections, FROM), b"ab");
     assert_eq!([(); 2].map(|()| connections.heard_requests()), [vec![FROM], vec![]]);
 
-    peer.write_all(b"d").expect("it is open");
+    peer.write_all(b"d").expect("the connection is open");
     told(&mut worker);
     assert_eq!(read(&inlet), (b"cd".to_vec(), Flow::Dry));
 }
@@ -97,12 +97,12 @@ fn answers_that_have_arrived_are_read_once_also_when_their_worker_is_late() {
 #[test]
 fn the_connection_goes_on_in_the_middle_of_a_frame_when_its_worker_has_ended() {
     let Parties { mut poll, mut connections, mut worker, inlet, mut peer } = lent();
-    peer.write_all(b"\x01\0\0\0a\x02\0\0\0b").expect("it is open");
+    peer.write_all(b"\x01\0\0\0a\x02\0\0\0b").expect("the connection is open");
     told(&mut worker);
     assert_eq!(read(&inlet), (b"a".to_vec(), Flow::Dry));
     drop((inlet, worker));
-    peer.write_all(b"c\x01\0\0\0d").expect("it is open");
-    peer.shutdown(std::net::Shutdown::Write).expect("it is open");
+    peer.write_all(b"c\x01\0\0\0d").expect("the connection is open");
+    peer.shutdown(std::net::Shutdown::Write).expect("the connection is open");
     assert_eq!(read_to_end(&mut poll.0, &mut connections), b"bcd");
 }
 
@@ -111,8 +111,8 @@ fn an_end_or_a_frame_over_the_limit_that_the_worker_finds_is_told() {
     for is_garbage in [false, true] {
         let Parties { mut poll, mut connections, mut worker, inlet, mut peer } = lent();
         match is_garbage {
-            true => peer.write_all(&[0xff; 4]).expect("it is open"),
-            false => peer.shutdown(std::net::Shutdown::Write).expect("it is open"),
+            true => peer.write_all(&[0xff; 4]).expect("the connection is open"),
+            false => peer.shutdown(std::net::Shutdown::Write).expect("the connection is open"),
         }
         told(&mut worker);
         assert_eq!(read(&inlet), (vec![], Flow::End));
@@ -125,7 +125,7 @@ fn an_end_or_a_frame_over_the_limit_that_the_worker_finds_is_told() {
 fn the_worker_gets_nothing_once_the_connection_is_closed_or_the_membership_over() {
     for is_over in [false, true] {
         let Parties { mut connections, mut worker, inlet, mut peer, .. } = lent();
-        peer.write_all(b"\x01\0\0\0a").expect("it is open");
+        peer.write_all(b"\x01\0\0\0a").expect("the connection is open");
         told(&mut worker);
         assert!(!inlet.is_gone());
         if is_over {
@@ -134,7 +134,7 @@ fn the_worker_gets_nothing_once_the_connection_is_closed_or_the_membership_over(
             let mut rest = Vec::new();
             connections
                 .read_rest_and_close(ACCEPTED_FROM, |from, it| rest.push((from, it.to_vec())));
-            assert_eq!(rest, [(FROM, b"a".to_vec())], "what had arrived is not lost");
+            assert_eq!(rest, [(FROM, b"a".to_vec())], "frames that had arrived are delivered");
             assert!(connections.is_empty() && connections.accepted == 0);
         }
         assert!(inlet.is_gone());

@@ -32,7 +32,7 @@ pub(super) struct Event {
 /// if `may_vanish` is set.
 pub(super) fn is_linearizable(events: &[Event], key: usize, may_vanish: bool) -> bool {
     let events: Vec<Event> = events.iter().copied().filter(|event| event.key == key).collect();
-    assert!(events.len() <= 64, "a set of events fits a word");
+    assert!(events.len() <= 64, "a set of events fits in a u64 bitmask");
     let mut tried = BTreeSet::new();
     let mut open = vec![(0u64, None)];
     while let Some((passed, state)) = open.pop() {

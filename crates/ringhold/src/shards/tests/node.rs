@@ -46,7 +46,7 @@ impl World {
     fn new() -> Arc<Self> {
         let budget = Budget::new(&GEOMETRY);
         let seed = HashSeed::new(7);
-        let workers = usize::try_from(THREADS).expect("a count");
+        let workers = usize::try_from(THREADS).expect("the thread count fits in usize");
         let cell = |idx| ShardState::new(idx, &GEOMETRY, seed, &budget);
         let shards = Shards::new((0..GEOMETRY.shards).map(cell).collect());
         let node = NodeState {
@@ -99,7 +99,7 @@ impl Worker {
         self.turn.received(&self.world.node, 0, &mut self.one.0, commands.len());
         let World { node, shards } = &*self.world;
         self.turn.execute(&mut self.one, shards, node, now(0));
-        String::from_utf8(self.turn.output().bytes.clone()).expect("answers are text")
+        String::from_utf8(self.turn.output().bytes.clone()).expect("replies are UTF-8")
     }
 
     /// Executes one batch and returns the two numbers in its replies.
@@ -135,17 +135,17 @@ fn what_holds_several_shards_is_seen_at_once_and_never_taken_back() {
             let mut last = 0;
             for _ in 0..3 {
                 let (one, other) = reader.numbers(&format!("MULTI\nMGET {b} {a}\nEXEC"));
-                assert_eq!(one, other, "what is written at once is read at once");
-                assert!(one >= last, "what was read is not taken back");
+                assert_eq!(one, other, "a multi-key write is atomic");
+                assert!(one >= last, "reads never go back in time");
                 let (one, other) = reader.numbers(&format!("GET {a}\nGET {b}"));
-                assert!(last <= one && one <= other, "nor by a later read of the same turn");
+                assert!(last <= one && one <= other, "reads within one batch never go back in time");
                 last = other;
             }
         });
         let count: Body = Box::new(move || {
             for n in 1..3 {
                 let answer = counter.turn("GET a\nINCR c\nGET b");
-                assert!(answer.contains(&format!(":{n}\r\n")), "each increment counts: {answer}");
+                assert!(answer.contains(&format!(":{n}\r\n")), "no increment is lost: {answer}");
             }
         });
         together(vec![write, read, count]);

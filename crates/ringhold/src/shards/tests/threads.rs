@@ -16,7 +16,7 @@ pub(super) fn together(bodies: Vec<Body>) {
     std::thread::scope(|scope| {
         for body in bodies {
             let thread = std::thread::Builder::new();
-            thread.spawn_scoped(scope, body).expect("there are threads");
+            thread.spawn_scoped(scope, body).expect("the thread can be spawned");
         }
     });
 }
