@@ -1,4 +1,4 @@
-//! The listeners of a worker: letting clients in, and letting nobody in any more.
+//! Accepts client connections on a worker's listeners, and closes the listeners at shutdown.
 
 use std::io;
 use std::sync::Arc;
@@ -13,10 +13,11 @@ use super::connection::{Connection, Stream};
 use super::event_loop::{ListenerProtocol, Worker};
 use super::listen::BACKLOG;
 
-/// The most connections accepted from one listener in one turn, so that a flood of new ones cannot starve the old.
+/// Maximum number of connections accepted from one listener per batch, so that a flood of new ones
+/// cannot starve existing ones.
 const ACCEPTS_PER_TURN: usize = 64;
 
-/// A listening socket.
+/// A TCP or Unix listening socket.
 pub(super) enum AnyListener {
     Tcp(mio::net::TcpListener),
     Unix(mio::net::UnixListener),
@@ -32,7 +33,7 @@ impl AnyListener {
 }
 
 impl Worker {
-    /// Lets in who waits at a listener, as many as a turn may.
+    /// Accepts pending connections from a listener, up to the limit per batch.
     pub(super) fn accept(&mut self, listener: usize, now: Now) {
         for _ in 0..ACCEPTS_PER_TURN {
             let Some((socket, speaks)) = self.listeners.get(listener) else { return };
@@ -40,8 +41,8 @@ impl Worker {
             match accepted {
                 Ok(stream) => self.welcome(stream, speaks, now),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
-                // The client went away, or descriptors are used up: the queue is looked at again with the next
-                // tick, since its readiness is not told twice.
+                // The client went away or file descriptors are exhausted. Readiness is reported
+                // only once, so retry on the next tick.
                 Err(_) => {
                     if !self.accepts_due.contains(&listener) {
                         self.accepts_due.push(listener);
@@ -55,7 +56,8 @@ impl Worker {
         }
     }
 
-    /// Lets in whom the kernel has accepted for us already, and closes the listeners: from now on it refuses.
+    /// Accepts the connections that the kernel has already queued and closes the listeners. Later
+    /// connections are refused.
     pub(super) fn close_listeners(&mut self, now: Now) {
         for (socket, speaks) in std::mem::take(&mut self.listeners) {
             for _ in 0..BACKLOG {
@@ -105,7 +107,7 @@ impl Worker {
         self.enqueue(idx);
     }
 
-    /// Tells a client that there are too many, and closes its connection.
+    /// Reports that the connection limit is reached and closes the connection.
     fn turn_away(&self, mut stream: Stream, speaks: ListenerProtocol, now: Now) {
         let mut answer = Output::at(now);
         match speaks {
@@ -116,7 +118,8 @@ impl Worker {
                 answer.bytes.extend_from_slice(b"-ERR max number of clients reached\r\n");
             }
         }
-        // The send buffer of a new connection takes it, or the client is gone: dropping the stream closes it.
+        // A new connection's send buffer has space for this, so an error means that the client is
+        // gone. Dropping the stream closes it.
         drop(stream.write(&answer.bytes).and_then(|_| stream.end_writing()));
     }
 }

@@ -1,4 +1,5 @@
-//! How a worker's connections end.
+//! Closes a worker's connections: lingering close, timeouts, kills and handover to the control
+//! plane.
 
 use std::sync::atomic::Ordering;
 
@@ -10,18 +11,18 @@ use super::event_loop::Worker;
 use crate::http::HandedOver;
 use crate::shared::Shared;
 
-/// Connections looked at per tick for idle time-outs: few enough that nobody notices, and 10,000 are gone through in four
-/// seconds.
+/// Number of connections checked for timeouts per tick. This adds no noticeable latency and covers
+/// 10,000 connections in four seconds.
 const IDLE_CHECKS: usize = 256;
-/// How long what a client still sends after its last answer is dropped before the connection is closed.
+/// How long input is discarded after the last reply before the connection is closed.
 const LINGER_TIME: Duration = Duration::from_secs(1);
-/// How many bytes of it are dropped; with more the connection is closed at once.
+/// Maximum bytes discarded while lingering. The connection is closed at once if more arrive.
 const LINGER_LEN_MAX: usize = 1024 * 1024;
-/// How much of it is read at once, in bytes.
+/// Read size in bytes while lingering.
 const DROPPED_LEN: usize = 16 * 1024;
 
 impl Worker {
-    /// Gives a connection to the control plane; every answer before has left.
+    /// Hands a connection over to the control plane. All earlier replies must have been sent.
     pub(super) fn hand_over(&mut self, idx: usize) {
         let Some(mut connection) = self.connections.remove(idx) else { return };
         let bytes = connection.session.take_leftover();
@@ -33,8 +34,9 @@ impl Worker {
         self.control.take(HandedOver { stream: connection.stream, bytes }, &self.shared);
     }
 
-    /// Ends a connection whose last answer has left. What its client still sends is read and dropped for a while: a
-    /// socket that is closed with unread bytes is reset, and then the client may lose the answer (RFC 9112, 9.6).
+    /// Starts a lingering close after the last reply has been sent. Further input is read and
+    /// discarded for a while, because closing a socket with unread data resets it and the client
+    /// may lose the reply (RFC 9112, section 9.6).
     pub(super) fn linger(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
         if connection.linger.is_some() {
@@ -52,7 +54,7 @@ impl Worker {
         }
     }
 
-    /// Drops what a client has sent after its last answer, until it ends.
+    /// Discards the input of a lingering connection, and closes it at EOF or at the limit.
     fn drop_input(&mut self, idx: usize) {
         let Some(connection) = self.connections.get(idx) else { return };
         let left = connection.linger.as_ref().map_or(0, |linger| linger.left);
@@ -74,7 +76,7 @@ impl Worker {
         }
     }
 
-    /// Goes on with the command of a client that takes no answers, or is gone, if it must not be left half done.
+    /// Continues a command that must not be left half done although its client is blocked or gone.
     pub(super) fn go_on(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
         if connection.session.must_go_on() {
@@ -87,7 +89,8 @@ impl Worker {
         }
     }
 
-    /// Closes a connection: at once, but for a command that must not be left half done. Its tickets have the connection's number.
+    /// Closes a connection. If its command must not be left half done, the session stays until the
+    /// command finishes, because its tickets contain the connection's index.
     pub(super) fn close(&mut self, idx: usize) {
         if let Some(connection) = self.connections.get(idx).filter(|it| it.session.must_go_on()) {
             connection.abandon();
@@ -98,14 +101,14 @@ impl Worker {
             if connection.linger.is_none() {
                 end(&mut connection, &self.shared);
             }
-            // An error here means that the descriptor is no longer registered, which is what is wanted.
+            // An error means that the descriptor is already deregistered.
             drop(connection.stream.deregister(self.poll.registry()));
             self.shared.left();
         }
     }
 
-    /// Closes a connection between two requests because the node stops. Those of the standalone view are counted: RESP has no sign to
-    /// leave by, so what their clients send at this moment is in doubt.
+    /// Closes a connection between two requests during shutdown. Standalone RESP connections are
+    /// counted, because RESP cannot announce a close and any request in flight is in doubt.
     pub(super) fn close_at_end(&mut self, idx: usize) {
         let is_standalone =
             |it: &mut Connection| it.session.record().is_some() && !it.session.is_cluster_view();
@@ -115,7 +118,7 @@ impl Worker {
         self.close(idx);
     }
 
-    /// Closes those that were killed.
+    /// Closes the connections that `CLIENT KILL` has marked.
     pub(super) fn close_killed(&mut self) {
         let kills = self.shared.node.clients.kills();
         if std::mem::replace(&mut self.kills_seen, kills) == kills {
@@ -125,19 +128,20 @@ impl Worker {
             connection.session.record().is_some_and(|record| record.is_killed())
         };
         for idx in 0..self.connections.end() {
-            // What is still to be sent to one that was killed is not waited for.
+            // A killed connection's unsent replies are discarded.
             if self.connections.get(idx).is_some_and(|connection| is_killed(connection)) {
                 self.close(idx);
             }
         }
     }
 
-    /// Closes those that have lingered long enough, and some of those that stand still.
+    /// Closes the connections whose linger time is over, and checks some of the others for
+    /// timeouts.
     pub(super) fn close_idle(&mut self, now: Now) {
         while let Some((until, idx)) =
             self.lingering.pop_front_if(|(until, _)| *until <= now.instant)
         {
-            // Its number may be another's by now.
+            // The index may have been reused by another connection.
             let is_same = |linger: Linger| linger.until == until;
             if self.connections.get(idx).and_then(|it| it.linger).is_some_and(is_same) {
                 self.close(idx);
@@ -155,7 +159,8 @@ impl Worker {
         }
     }
 
-    /// Closes one that stands still, or waits in vain; who is in the middle of a request is told why.
+    /// Closes a connection that has timed out. A client in the middle of a request is first sent an
+    /// error.
     pub(super) fn give_up(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
         let is_silent = connection.is_blocked()
@@ -172,7 +177,7 @@ impl Worker {
     }
 }
 
-/// Gives back what a connection holds beyond its socket.
+/// Releases everything that a connection holds except its socket.
 fn end(connection: &mut Connection, shared: &Shared) {
     connection.session.end(&shared.shards, &shared.node);
     connection.discharge(&shared.node.held);

@@ -1,4 +1,4 @@
-//! One client connection of a worker: its socket, its session, and what could not be sent yet.
+//! One client connection of a worker: its socket, its session and its unsent output.
 
 #[cfg(test)]
 mod tests;
@@ -21,15 +21,13 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::slow_client::{Coming, Pace};
 
-/// The most slices that one write hands to the kernel (`IOV_MAX` is 1024 on Linux).
+/// Maximum number of slices in one vectored write (`IOV_MAX` is 1024 on Linux).
 const SLICES_MAX: usize = 64;
 
 /// A client's socket.
 #[derive(Debug)]
 pub(crate) enum Stream {
-    /// Over TCP.
     Tcp(TcpStream),
-    /// Over a Unix socket.
     Unix(UnixStream),
 }
 
@@ -41,7 +39,7 @@ impl Stream {
         }
     }
 
-    /// Asks to be told when there is room to write again, or no longer.
+    /// Enables or disables writable events.
     pub(crate) fn want_writable(
         &mut self,
         registry: &Registry,
@@ -63,7 +61,8 @@ impl Stream {
         }
     }
 
-    /// The client's address and ours, as `address:port`; that of a Unix socket is its path with port 0, as in Redis.
+    /// Returns the remote and local addresses as `address:port`. For a Unix socket both are its
+    /// path with port 0, as in Redis.
     pub(crate) fn addresses(&self) -> (Box<str>, Box<str>) {
         match self {
             Self::Tcp(stream) => {
@@ -82,7 +81,7 @@ impl Stream {
         }
     }
 
-    /// The number of its descriptor.
+    /// Returns the raw file descriptor.
     pub(crate) fn descriptor(&self) -> i32 {
         match self {
             Self::Tcp(stream) => stream.as_raw_fd(),
@@ -97,7 +96,7 @@ impl Stream {
         }
     }
 
-    /// Tells the client that nothing more will come.
+    /// Shuts down the sending side, so that the client sees EOF.
     pub(crate) fn end_writing(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.shutdown(Shutdown::Write),
@@ -120,30 +119,30 @@ impl Stream {
     }
 }
 
-/// Something that waits to be sent.
+/// A piece of output that is waiting to be sent.
 #[derive(Debug)]
 enum Unsent {
     Bytes { bytes: Vec<u8>, sent: usize },
     Large { value: Arc<Large>, at: usize, end: usize },
 }
 
-/// The rest of the life of a connection that is answered and whose client may still send: see `Worker::linger`.
+/// The state of a lingering close; see `Worker::linger`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Linger {
-    /// When it is closed in any case.
+    /// The deadline for closing the connection.
     pub(crate) until: Instant,
-    /// How many bytes are still dropped; with one more it is closed.
+    /// Number of bytes that may still be discarded. The connection is closed if more arrive.
     pub(crate) left: usize,
 }
 
-/// Where a connection is on its way to be looked at.
+/// A connection's state in its worker's ready queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Queueing {
-    /// Not in its worker's queue.
+    /// Not in the queue.
     Out,
-    /// There.
+    /// In the queue.
     Queued,
-    /// There, and among those that are received with one call ([`super::uring`]).
+    /// In the queue, and part of a batched receive ([`super::uring`]).
     Batched,
 }
 
@@ -153,44 +152,45 @@ pub(crate) enum Queueing {
 pub(crate) struct Connection {
     pub(crate) stream: Stream,
     pub(crate) session: Session,
-    /// What could not be sent, oldest first. While it is not empty nothing more is read: a client that never
-    /// reads its answers is not listened to either.
+    /// Output that could not be sent yet, oldest first. Nothing is read while it is not empty,
+    /// which applies backpressure to a client that does not read its replies.
     unsent: VecDeque<Unsent>,
-    /// The bytes of `unsent` that are in memory of the connection's own.
+    /// Bytes of `unsent` that the connection owns, which excludes shared large values.
     unsent_len: usize,
-    /// What the account of all connections has of them.
+    /// The value of `unsent_len` last charged to the buffer budget.
     charged_len: usize,
-    /// Whether the client took something that was kept for it, since the account was told.
+    /// Whether the client has consumed queued output since the last charge.
     has_taken: bool,
-    /// The number of pieces in `unsent` that others were told of.
+    /// The length of `unsent` last reported to the client registry.
     told_pieces: usize,
-    /// Whether the kernel may hold more bytes for us: edge-triggered readiness is told only once.
+    /// Whether the socket may have unread data. Edge-triggered readiness is reported only once.
     pub(crate) is_readable: bool,
-    /// Whether the client was said to have shut its side down: there is an end to be read, however little comes before
-    /// it, and it is not told again.
+    /// Whether an event reported that the client shut down its side. That event does not repeat, so
+    /// reading must continue to EOF even after a short read.
     pub(crate) may_end: bool,
-    /// Whether it is in the queue of connections to look at, and how far.
+    /// The connection's state in the ready queue.
     pub(crate) queueing: Queueing,
-    /// Whether writability was asked for.
+    /// Whether writable events are enabled.
     is_waiting_to_write: bool,
-    /// Whether the client has shut its side down: nothing more will come.
+    /// Whether a read has returned EOF.
     pub(crate) is_read_closed: bool,
-    /// When bytes last came or went.
+    /// When bytes were last received or sent.
     pub(crate) active: Instant,
-    /// How fast its present request comes in.
+    /// Tracks how fast the current request is arriving.
     pace: Pace,
-    /// When it is closed, if all that is left is to drop what its client still sends.
+    /// Set during a lingering close, when input is only discarded.
     pub(crate) linger: Option<Linger>,
-    /// Whether it is closed for its client, and stays only until its last command has come to an end.
+    /// Whether the connection is closed for the client and remains only until its last command
+    /// finishes.
     is_abandoned: bool,
 }
 
-/// What a flush left.
+/// The result of a flush.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flushed {
-    /// Everything is with the kernel.
+    /// The kernel accepted all output.
     All,
-    /// The kernel takes no more for now.
+    /// The kernel's send buffer is full.
     Blocked,
     /// The connection is broken.
     Broken,
@@ -218,31 +218,31 @@ impl Connection {
         }
     }
 
-    /// Notes that its turn has come; false: it has had it.
+    /// Marks the connection as dequeued. Returns false if it was not queued.
     pub(crate) fn leave_queue(&mut self) -> bool {
         std::mem::replace(&mut self.queueing, Queueing::Out) != Queueing::Out
     }
 
-    /// Whether answers wait to be sent.
+    /// Returns whether output is waiting to be sent.
     pub(crate) fn is_blocked(&self) -> bool {
         !self.unsent.is_empty()
     }
 
-    /// Parts with the client; the session stays.
+    /// Disconnects the client but keeps the session.
     pub(crate) fn abandon(&mut self) {
         self.is_abandoned = true;
         self.unsent.clear();
         self.unsent_len = 0;
-        // One that was reset has ended already.
+        // An error means that the connection was already reset.
         drop(self.stream.end_writing());
     }
 
-    /// Whether nothing is read of it or sent to it any more.
+    /// Returns whether the client has been disconnected while the session remains.
     pub(crate) fn is_abandoned(&self) -> bool {
         self.is_abandoned
     }
 
-    /// Whether there is nothing to do for it but to read what has come.
+    /// Returns whether the connection's only pending work is to read its socket.
     pub(crate) fn is_only_read(&self) -> bool {
         self.queueing == Queueing::Queued
             && self.is_readable
@@ -250,8 +250,9 @@ impl Connection {
             && self.session.is_idle()
     }
 
-    /// Whether it is to be closed: it stands still in the middle of a request or an answer for longer than `stall_max`,
-    /// its request comes too slowly, or it was silent for longer than `idle_max`. To be asked every now and then.
+    /// Returns whether the connection has timed out. That is the case if it has stalled in a
+    /// request or reply for longer than `stall_max`, its request is arriving too slowly, or it has
+    /// been idle for longer than `idle_max`. Call this periodically.
     pub(crate) fn is_over(
         &mut self,
         now: Instant,
@@ -259,7 +260,8 @@ impl Connection {
         idle_max: Option<Duration>,
     ) -> bool {
         if !self.is_blocked() && (self.session.is_paused() || self.session.awaits_room()) {
-            // It waits for us, and not we for it with answers that others need the room of.
+            // The client is waiting for the server, and has no unread replies that use up the
+            // buffer budget.
             self.pace = Pace::new(now);
             return false;
         }
@@ -275,7 +277,8 @@ impl Connection {
             || idle_max.is_some_and(|most| idle > most)
     }
 
-    /// Has `account` know what waits to be sent, and others what the connection holds.
+    /// Charges the unsent output to `account` and publishes the connection's buffer usage to the
+    /// client registry.
     pub(crate) fn charge(&mut self, account: &BufferBudget, clients: &Clients) {
         let pieces = self.unsent.len();
         if self.unsent_len != self.charged_len || pieces != self.told_pieces {
@@ -304,12 +307,14 @@ impl Connection {
         clients.note_buffers(0, self.unsent_len);
     }
 
-    /// Gives back what the node's account has of it; to be called before it is dropped.
+    /// Releases the connection's charge on the buffer budget. Call this before dropping the
+    /// connection.
     pub(crate) fn discharge(&mut self, account: &BufferBudget) {
         account.change(std::mem::take(&mut self.charged_len), 0);
     }
 
-    /// Sends the part `bytes` of `output` with the large values in between, and keeps what does not go.
+    /// Sends a range of `output`, with the large values in `inserts` spliced in, and queues
+    /// whatever the kernel does not accept.
     pub(crate) fn send(
         &mut self,
         output: &Output,
@@ -336,7 +341,8 @@ impl Connection {
         self.flush(now)
     }
 
-    /// Keeps what the kernel did not take of `bytes`, when nothing waited before them; `sent`: what it did take.
+    /// Queues the part of `bytes` that a write with the result `sent` left over. No earlier output
+    /// may be queued.
     pub(crate) fn keep_rest(&mut self, bytes: &[u8], sent: io::Result<usize>) -> Flushed {
         let sent = match sent {
             Ok(sent) if sent == bytes.len() => return Flushed::All,
@@ -360,7 +366,7 @@ impl Connection {
         }
     }
 
-    /// Sends what was kept, as far as the kernel takes it.
+    /// Writes as much queued output as the kernel accepts.
     pub(crate) fn flush(&mut self, now: Instant) -> Flushed {
         while !self.unsent.is_empty() {
             let mut slices: [IoSlice<'_>; SLICES_MAX] = [IoSlice::new(&[]); SLICES_MAX];
@@ -376,7 +382,7 @@ impl Connection {
 
     fn sent(&mut self, mut count: usize, now: Instant) {
         if count > 0 {
-            // Who reads a long answer slowly is not idle.
+            // A client that is slowly reading a long reply is not idle.
             self.active = now;
             self.has_taken = true;
         }
@@ -401,7 +407,7 @@ impl Connection {
         }
     }
 
-    /// Keeps the poll's interest in step with whether answers wait.
+    /// Enables writable events exactly while output is queued.
     pub(crate) fn update_interest(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         let is_wanted = self.is_blocked();
         if is_wanted != self.is_waiting_to_write {
@@ -412,7 +418,7 @@ impl Connection {
     }
 }
 
-/// Fills `slices` with the first bytes that wait; how many slices there are.
+/// Fills `slices` with the start of the queued output. Returns the number of slices used.
 fn gather<'a>(unsent: &'a VecDeque<Unsent>, slices: &mut [IoSlice<'a>; SLICES_MAX]) -> usize {
     let mut count = 0;
     for part in unsent {
@@ -439,7 +445,7 @@ fn gather<'a>(unsent: &'a VecDeque<Unsent>, slices: &mut [IoSlice<'a>; SLICES_MA
     count
 }
 
-/// Whether the system only says "not now".
+/// Returns whether the error only means that the call should be retried.
 pub(crate) fn is_later(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
 }

@@ -1,11 +1,11 @@
-//! The connections of a worker by their number; a number is used again after its connection is gone.
+//! A slab of a worker's connections. An index is reused after its connection is closed.
 
 use ringhold_node::dispatch::Sessions;
 use ringhold_node::session::Session;
 
 use super::connection::Connection;
 
-/// The connections of a worker.
+/// A worker's connections, by index.
 #[derive(Default)]
 pub(super) struct Connections {
     slab: Vec<Option<Box<Connection>>>,
@@ -44,12 +44,12 @@ impl Connections {
         Some(gone)
     }
 
-    /// How many there are.
+    /// Returns the number of connections.
     pub(super) fn count(&self) -> usize {
         self.slab.len() - self.free.len()
     }
 
-    /// No connection has this number or a greater one.
+    /// Returns an exclusive upper bound on the indices in use.
     pub(super) fn end(&self) -> usize {
         self.slab.len()
     }

@@ -1,13 +1,18 @@
-//! A worker: one thread, its own listeners, its own event loop, no async.
+//! A worker: one thread with its own listeners and its own event loop, without async.
 //!
-//! A turn of the loop is three passes over everything that is ready: *read all* (every complete command of every
-//! ready connection is decoded), *look all up* (`ringhold_node::dispatch`), *answer all* (what one connection gets is sent at
-//! once). What many connections sent, and what many get, is one call of the system where it can be (`super::uring`).
-//! The same buffers serve all connections; a connection has memory of its own only while a command is incomplete or an
-//! answer cannot be sent, and one of HTTP up to 512 B of the last request's head, to compare with.
+//! Each batch makes three passes over the ready connections:
 //!
-//! Readiness is edge-triggered (`mio`): a connection that may still have bytes for us stays in `ready` and is
-//! looked at again in the next turn, after everybody else.
+//! 1. Read and decode every complete command.
+//! 2. Execute all commands (`ringhold_node::dispatch`).
+//! 3. Send each connection's replies in one write.
+//!
+//! Where possible, the reads or writes of many connections share one system call (`super::uring`).
+//! All connections share the same buffers. A connection owns memory only while a command is
+//! incomplete or a reply cannot be sent, plus up to 512 B of the previous request head on HTTP, for
+//! comparison with the next.
+//!
+//! Readiness is edge-triggered (`mio`). A connection that may have more data goes to the back of
+//! `ready` and is read again in the next batch.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -37,106 +42,110 @@ use crate::settings::IoUring;
 use crate::shared::Shared;
 use crate::{memory, process};
 
-/// The token of the mailbox; connections and listeners follow.
+/// The mailbox's token. Those of the listeners and connections follow.
 pub(crate) const MAILBOX: Token = Token(0);
-/// The most events taken from the kernel at once.
+/// Maximum number of events taken per poll.
 const EVENTS_PER_TURN: usize = 1024;
-/// How often shards are ticked and idle connections looked for.
+/// Interval between shard ticks and between checks for idle connections.
 const TICK: Duration = Duration::from_millis(100);
-/// What other members wait for leaves once there is nothing more to do, or with the first turn that ends after this time: each message costs as
-/// much as several writes.
+/// Maximum time for which output to other members is coalesced, because a message costs as much as
+/// several writes. The output is sent when the worker goes idle, or after the first batch that ends
+/// past this time.
 const KEPT_MAX: Duration = Duration::from_micros(100);
-/// The most entries that ticks handle before clients are served again: a quarter of a millisecond.
+/// Maximum number of entries that shard ticks handle before clients are served again, about 0.25 ms
+/// of work.
 const TICK_ITEMS: u64 = 512;
-/// The same while no shard has said that its work cannot wait: about one segment, of those that are compacted.
+/// The same limit while no shard has urgent work, about one segment of compaction.
 const TICK_ITEMS_UNHURRIED: u64 = 128;
-/// After such a step the worker rests so long for each entry, so that compacting takes a twentieth of its time, evenly.
+/// Pause per entry after a non-urgent step, which spreads compaction evenly over 5% of the worker's
+/// time.
 const REST_PER_ITEM: Duration = Duration::from_micros(12);
-/// The same for an entry that was cleared, of which only the header is read.
+/// Pause per cleared entry, which is cheaper because only its header is read.
 const REST_PER_CLEARED: Duration = Duration::from_micros(1);
-/// The most shards that are ticked before clients are served again.
+/// Maximum number of shards ticked before clients are served again.
 const SHARDS_PER_TURN: usize = 8;
-/// How often the process's memory and processor time are measured, in ticks.
+/// Interval in ticks between measurements of the process's memory and CPU time.
 const TICKS_PER_MEASURE: u64 = 10;
-/// How long a client counts that had long buffers, in ticks: five seconds, and at most as many more.
+/// Length in ticks of the period for peak client buffer sizes. A peak is remembered for five to ten
+/// seconds.
 const TICKS_PER_PERIOD: u64 = 50;
 
-/// What a listener's clients speak.
+/// The protocol that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ListenerProtocol {
-    /// HTTP.
     Http,
-    /// RESP, the standalone view.
+    /// RESP that presents the cluster as a single server.
     Resp,
-    /// RESP, the cluster view.
+    /// RESP with the Redis Cluster protocol.
     RespCluster,
 }
 
-/// What the ticks of shards have left to do.
+/// The most urgent maintenance work that shard ticks have left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Upkeep {
     Done,
-    /// Perhaps segments to be compacted.
+    /// There may be segments to compact.
     Unhurried,
-    /// Entries that were cleared, as those of slots that have moved away, and whose memory nobody needs yet.
+    /// There are cleared entries, such as those of migrated slots, whose memory is not needed yet.
     Cleared,
-    /// Entries that may have expired, or whose memory is needed.
+    /// There are entries that may have expired or whose memory is needed.
     Urgent,
 }
 
-/// One worker with all that it owns.
+/// The state of one worker thread.
 pub(crate) struct Worker {
     pub(super) idx: usize,
     pub(super) poll: Poll,
     pub(super) shared: Arc<Shared>,
     pub(super) mailbox: Arc<Mailbox>,
     pub(super) control: Control,
-    /// None any more once the node stops.
+    /// Empty once the node is shutting down.
     pub(super) listeners: Vec<(AnyListener, ListenerProtocol)>,
-    /// The token of connection 0; those of the listeners are before it.
+    /// The token of connection 0. The listeners' tokens precede it.
     token_first: usize,
     pub(super) connections: Connections,
-    /// The requests of other members.
+    /// The sessions that execute requests forwarded by other members.
     pub(super) guests: PeerSessions,
-    /// Where other members speak.
+    /// The peer connections that this worker reads.
     pub(super) inlets: Inlets,
     pub(super) ready: VecDeque<usize>,
     pub(super) turn: RequestBatch,
     together: UringBatch,
     clock: Clock,
     next_tick: Instant,
-    /// Since when there may be something for other members, and for other threads, that leaves with what comes next.
+    /// The time since which output for other members and threads has been held back for coalescing.
     kept_since: Option<Instant>,
-    /// Connections that get some of the replies that they wait for with it, if they do not get all before.
+    /// Connections for which only some awaited replies are ready. They are served when the
+    /// coalesced output is sent, unless the rest arrive first.
     pub(super) partly: Vec<usize>,
-    /// When clients are looked after again.
+    /// The time of the next periodic check of the clients.
     next_care: Instant,
-    /// The shard whose tick is next; those before it had theirs.
+    /// The next shard to tick in the current pass.
     tick_shard: usize,
-    /// What those have left to do.
+    /// The work left by the shards ticked so far in this pass.
     upkeep: Upkeep,
-    /// What was left after the pass before.
+    /// The work left by the previous pass.
     upkeep_before: Upkeep,
     pub(super) idle_cursor: usize,
     pub(super) is_draining: bool,
-    /// Listeners that may have more connections waiting than were accepted at once.
+    /// Listeners that hit the accept limit and may have more pending connections.
     pub(super) accepts_left: Vec<usize>,
-    /// Listeners that could not accept, to be looked at with the next tick.
+    /// Listeners whose accept failed, to be retried on the next tick.
     pub(super) accepts_due: Vec<usize>,
-    /// Connections whose requests wait for the end of a `CLIENT PAUSE`, or of a command that waits, or which are not read
-    /// until all connections hold less.
+    /// Connections that are waiting for the end of a `CLIENT PAUSE`, for a blocked command, or for
+    /// space in the buffer budget.
     paused: BTreeSet<usize>,
-    /// When the first of those commands is to be ended; `None`: none has a time.
+    /// The earliest deadline of those blocked commands, if any has one.
     wait_end: Option<Instant>,
-    /// Connections that linger and until when, the first to end first; some may be gone.
+    /// Lingering connections with their deadlines, earliest first. Some may already be closed.
     pub(super) lingering: VecDeque<(Instant, usize)>,
-    /// The last number of kills that this worker has looked for.
+    /// The registry's kill count when this worker last checked for killed connections.
     pub(super) kills_seen: u64,
     ticks: u64,
 }
 
 impl Worker {
-    /// A worker with its listeners registered.
+    /// Creates a worker and registers its listeners.
     pub(crate) fn new(
         idx: usize,
         poll: Poll,
@@ -197,7 +206,8 @@ impl Worker {
         })
     }
 
-    /// Serves until the node stops and its clients are gone.
+    /// Runs the event loop until the node is shutting down and all of this worker's clients are
+    /// gone.
     pub(crate) fn run(mut self) {
         let mut events = Events::with_capacity(EVENTS_PER_TURN);
         if self.shared.io_uring == IoUring::Used {
@@ -268,11 +278,12 @@ impl Worker {
         }
     }
 
-    /// Has a connection looked at in the next turn; once, however many reasons there are: what it left undecoded in
-    /// a turn is known only at the end of that turn.
+    /// Queues a connection for the next batch. It is queued at most once, because its undecoded
+    /// input is known only at the end of a batch.
     pub(super) fn enqueue(&mut self, idx: usize) {
         if idx >= GUEST_FIRST {
-            // What it answered is known only when nothing waits: to look at it twice does no harm.
+            // A peer session replies only once nothing is pending, so queueing it twice is
+            // harmless.
             return self.ready.push_back(idx);
         }
         if let Some(connection) = self.connections.get(idx)
@@ -305,7 +316,8 @@ impl Worker {
         }
     }
 
-    /// Reads, executes and answers for everybody who is ready now, as many at a time as the read buffer holds.
+    /// Reads, executes and replies for all connections that are ready now, in batches that fit the
+    /// read buffer.
     fn serve_ready(&mut self, mut now: Now) {
         let mut left = self.ready.len();
         while left > 0 {
@@ -315,31 +327,31 @@ impl Worker {
                 let Some(idx) = self.ready.pop_front() else { break };
                 self.read(idx, now);
             }
-            // Read anew: no command may see a time before it was received.
+            // Read the clock again: no command may see a time from before it was received.
             now = self.clock.now();
-            // Before anybody is answered by leases that may be over.
+            // Check before any reply relies on leases that a clock jump has invalidated.
             self.shared.shards.check_clock(&mut self.clock);
             let mut everybody =
                 Everybody { connections: &mut self.connections, guests: &mut self.guests };
             self.turn.execute(&mut everybody, &self.shared.shards, &self.shared.node, now);
             self.answer(now);
-            // At once, so that a worker with nothing to do holds no value of the last turn.
+            // Reset now, so that an idle worker holds no references to values of the last batch.
             self.turn.begin();
             if left > 0 && self.shared.shards.is_routed() {
-                // Others wait for what was done.
+                // Other members and workers are waiting for this batch's output.
                 self.shared.shards.post.deliver();
             }
         }
     }
 
-    /// Pass one for one connection: takes what the kernel has for it.
+    /// First pass for one connection: reads and decodes its input.
     fn read(&mut self, idx: usize, now: Now) {
         if idx >= GUEST_FIRST {
             return self.read_guest(idx);
         }
         let Some(connection) = self.connections.get(idx) else { return };
-        // The number may stand in the queue a second time, from a connection before that is gone: two reads of one
-        // connection in a turn would tear its request.
+        // The queue may also hold this index for an earlier, closed connection. Reading a
+        // connection twice in one batch would split its request.
         if !connection.leave_queue() {
             return;
         }
@@ -361,10 +373,10 @@ impl Worker {
             return self.settle(idx, now);
         }
         let is_paused = connection.session.is_paused();
-        // Replies that have come leave whatever else waits.
+        // Replies that have arrived are sent even while a later command is blocked.
         if is_paused && !awaits_replies && connection.session.is_waiting(&self.shared.node, now) {
             if connection.may_end {
-                // Nobody is left who waits.
+                // The blocked client has disconnected.
                 return self.close(idx);
             }
             return self.keep_waiting(idx);
@@ -374,7 +386,8 @@ impl Worker {
             return;
         }
         let Some(connection) = self.connections.get(idx) else { return };
-        // While requests wait nothing is read: who sends faster than it is served would have us hold it all.
+        // Do not read while requests are pending, or a client that sends faster than it is served
+        // could make the worker buffer without limit.
         let may_read = connection.is_readable
             && !is_paused
             && !connection.session.has_work()
@@ -407,18 +420,19 @@ impl Worker {
         self.turn.received(&self.shared.node, idx, &mut connection.session, len);
     }
 
-    /// Leaves a connection unread until all together hold less, or until that is in vain.
+    /// Leaves a connection unread until the buffer budget has space, or times it out if waiting is
+    /// futile.
     fn await_room(&mut self, idx: usize, now: Now) {
         let Some(connection) = self.connections.get(idx) else { return };
         if connection.session.waits_in_vain(&self.shared.node, now) {
             return self.give_up(idx, now);
         }
-        // It is not the client who is silent.
+        // The server is causing the delay, so the client is not idle.
         connection.active = now.instant;
         self.paused.insert(idx);
     }
 
-    /// Pass three: sends each connection what it gets, and does what follows from it.
+    /// Third pass: sends each connection's replies and updates its state.
     fn answer(&mut self, now: Now) {
         for number in 0..self.turn.answers() {
             let sent = self.together.sent(&self.turn, number, &mut self.connections);
@@ -445,7 +459,8 @@ impl Worker {
         }
     }
 
-    /// Decides what becomes of a connection after its answers were handed to the kernel.
+    /// Decides whether to requeue, pause, hand over or close a connection after its replies have
+    /// been written.
     fn settle(&mut self, idx: usize, now: Now) {
         let token = self.token_of(idx);
         let is_draining = self.is_draining;
@@ -477,7 +492,7 @@ impl Worker {
         }
     }
 
-    /// Keeps a connection whose requests wait.
+    /// Parks a connection whose requests are waiting, and records its deadline.
     pub(super) fn keep_waiting(&mut self, idx: usize) {
         let Some(session) = self.session(idx) else { return };
         let end = session.care_at();
@@ -492,14 +507,14 @@ impl Worker {
         self.guests.session(idx)
     }
 
-    /// Something about the slots has changed: whoever waits is looked at.
+    /// Requeues all parked connections after a change in the state of some slot.
     fn look_at_waiting(&mut self) {
         for idx in std::mem::take(&mut self.paused) {
             self.enqueue(idx);
         }
     }
 
-    /// Goes on with those whose command has waited long enough, or was told to end.
+    /// Requeues the connections whose blocked command has timed out or been unblocked.
     fn end_waits(&mut self, now: Now) {
         self.wait_end = None;
         if self.paused.is_empty() {
@@ -521,9 +536,10 @@ impl Worker {
         self.close_listeners(now);
         self.is_draining = true;
         self.inlets.end_slots();
-        // Who waits for the end of a pause is answered before the end of the node.
+        // Clients blocked by `CLIENT PAUSE` must get their replies before the node stops.
         self.shared.node.clients.unpause();
-        // Each is looked at once more: what the kernel holds for it is still answered, then it is closed.
+        // Serve each connection once more, so that requests already in the kernel's buffer are
+        // answered before it is closed.
         for idx in 0..self.connections.end() {
             if let Some(connection) = self.connections.get(idx) {
                 connection.is_readable = true;
@@ -532,14 +548,14 @@ impl Worker {
         }
     }
 
-    /// Every 100 ms, and at once again while there is work: expiry in this worker's shards. Every 100 ms, however much
-    /// work there is: its clients.
+    /// Runs expiry and compaction on this worker's shards, every 100 ms or sooner while work
+    /// remains. Also checks the clients every 100 ms, regardless of that work.
     fn tick(&mut self, now: Now) {
         if now.instant >= self.next_care {
             self.next_care = now.instant.after(TICK);
             self.look_after_clients(now);
             self.turn.tell_load(&self.shared.node, now);
-            // Else it would be found out at the next request, whenever that comes.
+            // Otherwise a clock jump would go unnoticed until the next request.
             self.shared.shards.check_clock(&mut self.clock);
         }
         let due = self.upkeep.max(self.upkeep_before);
@@ -547,7 +563,7 @@ impl Worker {
         let (handled, unneeded) = self.tick_shards(now, items_max);
         let times = |count| u32::try_from(count).unwrap_or(u32::MAX);
         let is_over = self.tick_shard >= self.shared.shards.count();
-        // Between two parts of a pass, and between two passes while there is work, clients are served.
+        // Clients are served between the steps of a pass, and between passes while work remains.
         let rest = match self.upkeep {
             Upkeep::Done if is_over => TICK,
             Upkeep::Unhurried | Upkeep::Cleared if due < Upkeep::Urgent => {
@@ -564,8 +580,8 @@ impl Worker {
         }
     }
 
-    /// Goes on with the ticks of this worker's shards, for about `items_max` entries; how many they were, and how many of
-    /// them had been cleared and could have waited.
+    /// Continues ticking this worker's shards for about `items_max` entries. Returns the number
+    /// handled, and how many of those were cleared entries that could have waited.
     fn tick_shards(&mut self, now: Now, items_max: u64) -> (u64, u64) {
         let (mut handled, mut unneeded) = (0, 0);
         for _ in 0..SHARDS_PER_TURN {
@@ -579,7 +595,8 @@ impl Worker {
             }
             let namespaces = &self.shared.node.namespaces;
             if namespaces.has_gone() {
-                // A request that was under way when its namespace went may have written to it since.
+                // A request that was in flight when its namespace was dropped may have written to
+                // it since.
                 cell.drop_unknown(|id| !namespaces.is_gone(id));
             }
             drop(cell);
@@ -602,10 +619,11 @@ impl Worker {
         self.shared.node.clients.pause_at(now) != Pause::Off
     }
 
-    /// Goes on with those whose pause is over, closes those that were killed or stand still, lets in who had to wait; the
-    /// first worker measures.
+    /// Resumes clients whose pause has ended, closes killed and stalled connections, and retries
+    /// failed accepts. Worker 0 also samples the process statistics.
     fn look_after_clients(&mut self, now: Now) {
-        // Whether the wait of one was ended by another client is to be seen at its record only.
+        // An unblock by another client is visible only in the client's record, so it must be
+        // polled.
         self.end_waits(now);
         if !self.paused.is_empty() && !self.is_pause(now) {
             for idx in std::mem::take(&mut self.paused) {

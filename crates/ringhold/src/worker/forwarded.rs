@@ -1,4 +1,5 @@
-//! Requests of other members' clients that this worker executes, and the answers of other members to those of its own.
+//! A worker's part in forwarding: executing requests that other members forward, and handling the
+//! replies to requests that it forwarded.
 
 use ringhold_cluster::replication::{Release, Ticket};
 use ringhold_node::buffer_budget::BufferBudget;
@@ -13,7 +14,7 @@ use ringhold_types::time::Now;
 use super::connections::Connections;
 use super::event_loop::Worker;
 
-/// All sessions of a worker.
+/// All sessions of a worker: those of its clients and those of forwarded requests.
 pub(super) struct Everybody<'a> {
     pub(super) connections: &'a mut Connections,
     pub(super) guests: &'a mut PeerSessions,
@@ -30,7 +31,7 @@ impl Sessions for Everybody<'_> {
 }
 
 impl Worker {
-    /// Takes a frame of another member: a request to be executed, or an answer.
+    /// Handles a forwarded request or a reply from another member.
     pub(super) fn take_request(&mut self, from: Member, frame: &[u8], now: Now) {
         match Frame::from_bytes(frame) {
             Ok(Frame::ForwardedRequest(ask)) => {
@@ -43,12 +44,13 @@ impl Worker {
                     it.answered(number, map, outcome, held)
                 });
             }
-            // A member that speaks another language is not to be understood; its requests end by their time.
+            // Drop a frame that cannot be decoded. The request will time out.
             Err(_) => {}
         }
     }
 
-    /// Tells the session that waits with `ticket` of something, and has it looked at if there is something to do.
+    /// Calls `tell` on the session that waits for `ticket`, and queues the session if `tell`
+    /// returns true.
     fn with_session(
         &mut self,
         ticket: Ticket,
@@ -65,7 +67,7 @@ impl Worker {
         }
     }
 
-    /// Replies that waited for commits may leave, or will not.
+    /// Delivers the outcomes of replies that were waiting for a commit.
     pub(super) fn release(&mut self, released: Vec<(Ticket, Release)>) {
         for (ticket, release) in released {
             let (idx, number) = place_of(ticket);
@@ -81,12 +83,12 @@ impl Worker {
         }
     }
 
-    /// A request to another member was not sent.
+    /// Notifies a session that its request to another member was not sent.
     pub(super) fn was_not_sent(&mut self, ticket: Ticket) {
         self.with_session(ticket, |session, number, _| session.unsent(number));
     }
 
-    /// What was sent to a member may be lost.
+    /// Notifies all client sessions that their requests to `to` may have been lost.
     pub(super) fn lose(&mut self, to: Member) {
         for idx in 0..self.connections.end() {
             if self.connections.session(idx).is_some_and(|session| session.lost(to)) {
@@ -95,14 +97,14 @@ impl Worker {
         }
     }
 
-    /// Pass one for a guest: its request is here already.
+    /// First pass for a peer session, whose request has already been received.
     pub(super) fn read_guest(&mut self, idx: usize) {
         if let Some(session) = self.guests.session(idx) {
             self.turn.received(&self.shared.node, idx, session, 0);
         }
     }
 
-    /// Pass three for a guest: sends its answer, once it is whole.
+    /// Third pass for a peer session: sends its reply once it is complete.
     pub(super) fn answer_guest(&mut self, number: usize) {
         let (shards, node) = (&self.shared.shards, &self.shared.node);
         match self.guests.answer((&self.turn, number), (shards, node)) {

@@ -1,4 +1,5 @@
-//! Opening the listeners: for each address one socket per worker, which the kernel spreads clients over.
+//! Binds the listeners. Each TCP address gets one socket per worker, and the kernel distributes
+//! clients among them.
 
 use std::fmt;
 use std::io;
@@ -11,33 +12,33 @@ use socket2::{Domain, Protocol, Socket, Type};
 
 use crate::settings::ListenAddress;
 
-/// The connections that the kernel keeps for us until a worker takes them.
+/// Length of the kernel's accept queue for each socket.
 pub(super) const BACKLOG: i32 = 4096;
 
 /// A listening socket of one worker.
 #[derive(Debug)]
 pub(crate) enum Listener {
-    /// One of several on the same TCP port.
+    /// One of several sockets that share a TCP port.
     Tcp(TcpListener),
-    /// The only one on its path; its worker hands connections on.
+    /// The only socket on its path, owned by one worker.
     Unix(UnixListener),
 }
 
-/// An address that is listened on.
+/// A bound address with its listening sockets.
 #[derive(Debug)]
 pub(crate) struct Bound {
-    /// The address with the port that was really taken.
+    /// The address, with the port that was actually bound.
     pub(crate) address: ListenAddress,
-    /// For TCP one socket per worker, in their order; for a Unix socket one.
+    /// One socket per worker, in worker order, for TCP. A single socket for a Unix path.
     pub(crate) sockets: Vec<Listener>,
 }
 
-/// An address that cannot be listened on.
+/// The error returned when a node cannot listen on an address.
 #[derive(Debug)]
 pub struct ListenError {
-    /// The address.
+    /// The address that could not be bound.
     pub address: ListenAddress,
-    /// What the system said.
+    /// The underlying I/O error.
     pub source: io::Error,
 }
 
@@ -66,11 +67,12 @@ impl fmt::Display for ListenError {
 
 impl std::error::Error for ListenError {}
 
-/// Opens `address` for `workers` workers.
+/// Binds `address` for `workers` workers.
 ///
 /// # Errors
 ///
-/// [`ListenError`] when the address is in use (by anybody, another Ringhold included), not ours, or refused.
+/// [`ListenError`] if the address is in use (even by another Ringhold process), is not local, or is
+/// not permitted.
 pub(crate) fn bind(address: &ListenAddress, workers: usize) -> Result<Bound, ListenError> {
     match address {
         ListenAddress::Tcp(tcp) => bind_tcp(*tcp, workers),
@@ -79,11 +81,13 @@ pub(crate) fn bind(address: &ListenAddress, workers: usize) -> Result<Bound, Lis
     .map_err(|source| ListenError { address: address.clone(), source })
 }
 
-/// Opens `address` for other nodes: one socket, which no other process can share, and where it is.
+/// Binds the peer listener as one socket that no other process can share. Returns it with its
+/// actual address.
 ///
 /// # Errors
 ///
-/// [`ListenError`] when the address is in use, not ours, refused, or no TCP address.
+/// [`ListenError`] if the address is in use, is not local, is not permitted, or is not a TCP
+/// address.
 pub(crate) fn bind_peer(address: &ListenAddress) -> Result<(TcpListener, SocketAddr), ListenError> {
     let bound = match address {
         ListenAddress::Tcp(tcp) => tcp_socket(*tcp, false).and_then(|socket| {
@@ -96,8 +100,9 @@ pub(crate) fn bind_peer(address: &ListenAddress) -> Result<(TcpListener, SocketA
 }
 
 fn bind_tcp(address: SocketAddr, workers: usize) -> io::Result<Bound> {
-    // A second process that sets SO_REUSEPORT binds in silence and takes half of the clients, so the first socket takes the
-    // port alone, which fails while anybody else listens on it, and shares it then.
+    // With `SO_REUSEPORT`, a second process would bind silently and take half of the clients. The
+    // first socket therefore binds exclusively, which fails if the port is in use, and enables
+    // sharing afterward.
     let first = tcp_socket(address, false)?;
     first.set_reuse_port(true)?;
     let actual = local_address(&first)?;
@@ -138,7 +143,7 @@ fn bind_unix(path: &Path) -> io::Result<Bound> {
     })
 }
 
-/// Removes a socket file that nobody listens on any more (left by a process that was killed).
+/// Removes a stale socket file, such as one left by a killed process.
 fn remove_dead_socket(path: &Path) -> io::Result<()> {
     let Ok(found) = std::fs::symlink_metadata(path) else { return Ok(()) };
     if !found.file_type().is_socket() {

@@ -1,4 +1,4 @@
-//! What other threads tell a worker.
+//! Messages from other threads to a worker.
 
 use std::io;
 
@@ -12,57 +12,54 @@ use tokio::sync::Notify;
 use super::event_loop::MAILBOX;
 use crate::cluster::{ReplicationReader, RequestInlet};
 
-/// A letter to a worker.
+/// A message to a worker.
 #[derive(Debug)]
 pub(crate) enum Mail {
-    /// The node leaves its cluster: accept nobody more, and go on with those who are here.
+    /// The node is leaving its cluster: stop accepting connections, but keep serving existing ones.
     CloseListeners,
-    /// The node stops: accept nobody, close what is idle, end when all are gone.
+    /// The node is shutting down: stop accepting, close idle connections, and exit when none are
+    /// left.
     Drain,
-    /// These replies may leave, or will not.
+    /// The outcomes of replies that were waiting for a commit.
     Released(Vec<(Ticket, Release)>),
-    /// Something about the slots has changed: requests that were held may be tried again.
+    /// The state of some slot has changed, so held requests can be retried.
     Retry,
-    /// What another member tells of slots is to be read here.
+    /// A replication connection for this worker to read.
     Inlet(Box<ReplicationReader>),
-    /// So are its requests and answers.
+    /// A request connection for this worker to read.
     RequestInlet(RequestInlet),
-    /// Another member sent a frame of `ringhold_node::forward_frame`.
+    /// A frame of `ringhold_node::forward_frame` from another member.
     Request {
-        /// Who.
         from: Member,
-        /// The frame.
         frame: Vec<u8>,
     },
-    /// A request that was to be sent to another member was not, and will not be.
+    /// A request to another member was not sent and never will be.
     Unsent {
-        /// The ticket of the request.
         ticket: Ticket,
     },
-    /// What was sent to a member and is not answered by now may have been executed or not.
+    /// Unanswered requests to a member may or may not have been executed.
     Lost {
-        /// The member.
         to: Member,
     },
-    /// Stand still until the sender is dropped.
+    /// Blocks the worker until the sender is dropped.
     #[cfg(test)]
     Hang(std::sync::mpsc::Receiver<()>),
 }
 
-/// The letters that wait for one worker, and the bell.
+/// The message queue of one worker, and its waker.
 #[derive(Debug)]
 pub(crate) struct Mailbox {
-    /// `None`: nobody reads them any more.
+    /// `None` once the mailbox is closed.
     letters: Mutex<Option<Vec<Mail>>>,
     bell: Bell,
 }
 
-/// What wakes the reader of a mailbox.
+/// The mechanism that wakes the reader of a mailbox.
 #[derive(Debug)]
 enum Bell {
-    /// A worker.
+    /// Wakes a worker's event loop.
     Worker(Waker),
-    /// The control plane.
+    /// Wakes the control plane's async task.
     Control(Notify),
 }
 
@@ -84,12 +81,12 @@ impl Mailbox {
         Ok(Self { letters: Mutex::new(Some(Vec::new())), bell })
     }
 
-    /// That of the control plane.
+    /// Creates the control plane's mailbox.
     pub(crate) fn of_control() -> Self {
         Self { letters: Mutex::new(Some(Vec::new())), bell: Bell::Control(Notify::new()) }
     }
 
-    /// Waits until there may be letters; for the control plane.
+    /// Waits until the control plane's mailbox may have messages.
     pub(crate) async fn rung(&self) {
         match &self.bell {
             Bell::Control(notify) => notify.notified().await,
@@ -97,28 +94,30 @@ impl Mailbox {
         }
     }
 
-    /// Leaves a letter and rings, however many wait: there are no more of its kind than clients' requests under way.
+    /// Queues a message and wakes the reader. The queue needs no limit, because the client requests
+    /// in flight bound the number of messages.
     pub(crate) fn put(&self, mail: Mail) {
         let mut letters = self.letters.lock();
-        // The thread has ended, and its clients are gone.
+        // The reader has exited, and its clients are gone.
         let Some(waiting) = &mut *letters else { return };
         let is_first = waiting.is_empty();
         waiting.push(mail);
         drop(letters);
         if is_first {
-            // A worker whose bell cannot be rung reads its mail with its next tick.
+            // If the wake fails, the worker reads its mailbox on the next tick.
             drop(self.bell.ring());
         }
     }
 
-    /// Leaves a letter for oneself, behind those of others: [`Mailbox::take`] is to follow.
+    /// Queues a message from the reader itself without waking it. The caller must then call
+    /// [`Mailbox::take`].
     pub(crate) fn put_own(&self, mail: Mail) {
         if let Some(waiting) = &mut *self.letters.lock() {
             waiting.push(mail);
         }
     }
 
-    /// The bytes of answers of `member` and of this `length` that wait.
+    /// Returns the queued bytes of replies from `member` in the size class `length`.
     pub(crate) fn answers_len(&self, member: Member, length: Length) -> usize {
         let len_of = |mail: &Mail| {
             let Mail::Request { from, frame } = mail else { return 0 };
@@ -131,7 +130,7 @@ impl Mailbox {
         self.letters.lock().as_mut().map(std::mem::take).unwrap_or_default()
     }
 
-    /// Nobody reads letters any more: those that wait are dropped, and so are all that come.
+    /// Closes the mailbox. Queued and future messages are dropped.
     pub(crate) fn close(&self) {
         drop(self.letters.lock().take());
     }

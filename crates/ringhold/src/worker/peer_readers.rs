@@ -1,5 +1,6 @@
-//! What other members say, read by this worker. Of slots: what they write to those whose copies are here, and how far they are
-//! with those of this node. Of clients: the requests of theirs, and the answers to those of this node's.
+//! The peer connections that a worker reads. Replication connections carry operations for this
+//! node's backups and acknowledgments for its primaries. Request connections carry forwarded
+//! requests and replies.
 
 use std::sync::Arc;
 
@@ -13,12 +14,12 @@ use super::event_loop::Worker;
 use super::mailbox::Mail;
 use crate::cluster::{Flow, ReadBuffer, ReplicationReader, RequestInlet, Stepper, Watched};
 
-/// Their tokens begin here, behind those of all that clients have: first those about slots,
+/// The first token for replication connections, above all client tokens.
 pub(super) const INLET_FIRST: usize = usize::MAX / 2;
-/// then those of requests.
+/// The first token for request connections.
 const REQUESTS_FIRST: usize = usize::MAX / 4 * 3;
 
-/// The connections.
+/// A worker's replication and request connections.
 #[derive(Debug)]
 pub(super) struct Inlets {
     slots: Table<ReplicationReader>,
@@ -34,7 +35,7 @@ impl Default for Inlets {
 }
 
 impl Inlets {
-    /// Whether some have more to read than was read in their turn.
+    /// Returns whether any connection may still have unread data.
     pub(super) fn has_more(&self) -> bool {
         !self.slots.readable.is_empty() || !self.requests.readable.is_empty()
     }
@@ -47,19 +48,19 @@ impl Inlets {
         }
     }
 
-    /// Ends those about slots. Whoever speaks there says it again to the cluster's thread.
+    /// Closes all replication connections. Their peers then resend to the cluster thread.
     pub(super) fn end_slots(&mut self) {
         self.slots = Table::new(INLET_FIRST);
     }
 }
 
-/// Those of one kind, by their tokens.
+/// The connections of one kind, indexed by token.
 #[derive(Debug)]
 struct Table<T> {
-    /// The token of the first.
+    /// The token of index 0.
     first: usize,
     all: Vec<Option<T>>,
-    /// Those that may have something to read, once each.
+    /// Indices of the connections that may have data, without duplicates.
     readable: Vec<usize>,
 }
 
@@ -71,7 +72,8 @@ impl<T: Watched> Table<T> {
     fn add(&mut self, registry: &Registry, mut inlet: T) {
         let free = self.all.iter().position(|place| place.as_ref().is_none_or(T::is_gone));
         let idx = free.unwrap_or(self.all.len());
-        // One that cannot be registered is the cluster's thread's again, or ends and is opened anew.
+        // If registration fails, dropping the reader either returns the connection to the cluster
+        // thread or closes it, and the peer reconnects.
         if inlet.register(registry, Token(self.first + idx)).is_ok() {
             self.all.resize_with(self.all.len().max(idx + 1), || None);
             self.all[idx] = Some(inlet);
@@ -95,7 +97,7 @@ impl<T: Watched> Table<T> {
         }
     }
 
-    /// Has each read once that may have something, and drops those that have ended.
+    /// Reads once from each readable connection and drops those that have ended.
     fn read(&mut self, mut read: impl FnMut(&mut T) -> Flow) {
         self.readable.retain(|&idx| {
             let flow = self.all[idx].as_mut().map_or(Flow::End, &mut read);
@@ -108,19 +110,19 @@ impl<T: Watched> Table<T> {
 }
 
 impl Worker {
-    /// Reads a connection about slots from now on.
+    /// Starts reading a replication connection.
     pub(super) fn take_inlet(&mut self, inlet: ReplicationReader) {
         if !self.is_draining {
             self.inlets.slots.add(self.poll.registry(), inlet);
         }
     }
 
-    /// Reads one of requests from now on.
+    /// Starts reading a request connection.
     pub(super) fn take_request_inlet(&mut self, inlet: RequestInlet) {
         self.inlets.requests.add(self.poll.registry(), inlet);
     }
 
-    /// Reads what other members say, a part of each at a time.
+    /// Reads a bounded amount from each readable peer connection.
     pub(super) fn read_inlets(&mut self, now: Now) {
         if !self.inlets.slots.readable.is_empty() {
             self.read_slots(now);
@@ -130,13 +132,14 @@ impl Worker {
         }
     }
 
-    /// Does what they tell of slots, and takes the replies that may leave by now.
+    /// Applies the received replication messages and takes the replies that they released.
     fn read_slots(&mut self, now: Now) {
         let Inlets { slots, basin, .. } = &mut self.inlets;
         let shards = &self.shared.shards;
         slots.read(|inlet| {
             let flow = inlet.read(basin);
-            // Held meanwhile: the shards stay those of this member.
+            // Hold the routes, so that this node's member identity cannot change while the messages
+            // are applied.
             let routes = shards.routes();
             match &*routes {
                 Some(view) if view.me == inlet.to() => {
@@ -149,17 +152,17 @@ impl Worker {
                     flow
                 }
                 Some(_) => Flow::End,
-                // This node is alone, as far as it knows yet.
+                // This node still considers itself standalone, so the messages are dropped.
                 None => flow,
             }
         });
-        // What is in them would keep a buffer from being used again.
+        // The messages share the read buffer and would prevent its reuse.
         basin.messages.clear();
         let released = shards.post.take_released(self.idx);
         self.release(released);
     }
 
-    /// Hands requests and answers to the workers that they are for, and takes those of this one.
+    /// Dispatches forwarded requests and replies to their workers, and handles those for this one.
     fn read_requests(&mut self, now: Now) {
         let Inlets { requests, basin, .. } = &mut self.inlets;
         let (post, scratch) = (&self.shared.shards.post, basin.scratch());
@@ -167,7 +170,8 @@ impl Worker {
             inlet.read(scratch, |from, frame| {
                 let mail = Mail::Request { from, frame: frame.to_vec() };
                 match post.mailbox_for(from, frame) {
-                    // The cluster's thread may have left earlier ones there.
+                    // Go through the mailbox to keep the order: the cluster thread may have queued
+                    // earlier frames there.
                     Some(own) if Arc::ptr_eq(own, &self.mailbox) => own.put_own(mail),
                     Some(other) => other.put(mail),
                     None => {}

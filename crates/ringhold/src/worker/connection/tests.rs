@@ -1,4 +1,4 @@
-//! Facts about one connection, whose client is here too.
+//! Tests of one connection over a socket pair.
 
 use ringhold_node::client_registry::Clients;
 use std::io::Read as _;
@@ -12,7 +12,7 @@ fn at(secs: u64) -> Instant {
     Instant(0).after(Duration::from_secs(secs))
 }
 
-/// A connection with its client.
+/// Returns a connection and its client's end.
 fn pair() -> (Connection, Client) {
     let (ours, client) = Client::pair().expect("two sockets");
     ours.set_nonblocking(true).expect("it is a socket");
@@ -20,7 +20,7 @@ fn pair() -> (Connection, Client) {
     (Connection::new(stream, Session::http(), at(0)), client)
 }
 
-/// An answer that no socket takes at once.
+/// Returns a reply that exceeds any socket's send buffer.
 fn long_answer() -> Output {
     let mut output = Output::default();
     output.bytes.resize(4 << 20, b'v');
