@@ -148,7 +148,7 @@ pub(crate) enum Queueing {
 
 /// One client connection.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "facts about the socket, in any combination")]
+#[expect(clippy::struct_excessive_bools, reason = "independent socket flags")]
 pub(crate) struct Connection {
     pub(crate) stream: Stream,
     pub(crate) session: Session,

@@ -219,7 +219,7 @@ impl Worker {
             let may_wait = is_idle && self.kept_since.is_none();
             let wait = if may_wait { self.time_to_tick() } else { Duration::ZERO };
             if let Err(error) = self.poll.poll(&mut events, Some(wait)) {
-                assert!(is_later(&error), "the event queue works: {error}");
+                assert!(is_later(&error), "polling the event queue failed: {error}");
             }
             let now = self.clock.now();
             self.shared.pulses.begin(self.idx, now.instant);

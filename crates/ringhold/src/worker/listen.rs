@@ -45,22 +45,23 @@ pub struct ListenError {
 impl fmt::Display for ListenError {
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the other kinds have no advice of their own"
+        reason = "other error kinds have no specific advice"
     )]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.source.kind() {
             io::ErrorKind::AddrInUse => write!(
                 f,
-                "{} is in use by another process: stop it, or choose another address",
+                "{} is already in use by another process: stop that process or choose another \
+                 address",
                 self.address
             ),
             io::ErrorKind::PermissionDenied => {
-                write!(f, "{} may not be used by this user: choose a port above 1023", self.address)
+                write!(f, "permission denied to listen on {}: choose a port above 1023", self.address)
             }
             io::ErrorKind::AddrNotAvailable => {
-                write!(f, "{} is no address of this machine", self.address)
+                write!(f, "{} is not an address of this machine", self.address)
             }
-            _ => write!(f, "{} cannot be listened on: {}", self.address, self.source),
+            _ => write!(f, "cannot listen on {}: {}", self.address, self.source),
         }
     }
 }
@@ -94,7 +95,7 @@ pub(crate) fn bind_peer(address: &ListenAddress) -> Result<(TcpListener, SocketA
             let actual = local_address(&socket)?;
             Ok((socket.into(), actual))
         }),
-        ListenAddress::Unix(_) => Err(io::Error::other("other nodes need a TCP address")),
+        ListenAddress::Unix(_) => Err(io::Error::other("the peer listener needs a TCP address")),
     };
     bound.map_err(|source| ListenError { address: address.clone(), source })
 }
@@ -130,7 +131,7 @@ fn tcp_socket(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
 }
 
 fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
-    socket.local_addr()?.as_socket().ok_or_else(|| io::Error::other("a TCP socket has an address"))
+    socket.local_addr()?.as_socket().ok_or_else(|| io::Error::other("the TCP socket has no IP address"))
 }
 
 fn bind_unix(path: &Path) -> io::Result<Bound> {
@@ -149,7 +150,7 @@ fn remove_dead_socket(path: &Path) -> io::Result<()> {
     if !found.file_type().is_socket() {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
-            "a file that is no socket is there",
+            "the path exists and is not a socket",
         ));
     }
     match std::os::unix::net::UnixStream::connect(path) {
@@ -166,17 +167,17 @@ mod tests {
 
     #[test]
     fn all_workers_of_one_process_share_a_port_and_nobody_else_does() {
-        let any = "127.0.0.1:0".parse().expect("an address");
-        let bound = bind_tcp(any, 3).expect("a free port");
-        let ListenAddress::Tcp(address) = bound.address else { panic!("it is no TCP address") };
-        let taken = bind_tcp(address, 3).expect_err("somebody listens there");
+        let any = "127.0.0.1:0".parse().expect("the address is valid");
+        let bound = bind_tcp(any, 3).expect("a loopback port is free");
+        let ListenAddress::Tcp(address) = bound.address else { panic!("expected a TCP address") };
+        let taken = bind_tcp(address, 3).expect_err("the port is in use");
         assert_eq!(taken.kind(), io::ErrorKind::AddrInUse);
         let clients: Vec<TcpStream> =
-            (0..200).map(|_| TcpStream::connect(address).expect("it listens")).collect();
+            (0..200).map(|_| TcpStream::connect(address).expect("the listener accepts connections")).collect();
         let mut welcomed = [0; 3];
         while welcomed.iter().sum::<usize>() < clients.len() {
             for (listener, welcomed) in bound.sockets.iter().zip(&mut welcomed) {
-                let Listener::Tcp(socket) = listener else { panic!("it is no TCP socket") };
+                let Listener::Tcp(socket) = listener else { panic!("expected a TCP socket") };
                 *welcomed += std::iter::from_fn(|| socket.accept().ok()).count();
             }
         }

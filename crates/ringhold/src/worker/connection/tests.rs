@@ -14,8 +14,8 @@ fn at(secs: u64) -> Instant {
 
 /// Returns a connection and its client's end.
 fn pair() -> (Connection, Client) {
-    let (ours, client) = Client::pair().expect("two sockets");
-    ours.set_nonblocking(true).expect("it is a socket");
+    let (ours, client) = Client::pair().expect("a socket pair can be created");
+    ours.set_nonblocking(true).expect("the socket can be made nonblocking");
     let stream = Stream::Unix(UnixStream::from_std(ours));
     (Connection::new(stream, Session::http(), at(0)), client)
 }
@@ -34,13 +34,13 @@ fn who_reads_a_long_answer_slowly_is_not_idle() {
     assert_eq!(connection.send(&answer, 0..answer.bytes.len(), &[], at(0)), Flushed::Blocked);
     let mut part = vec![0; 1 << 20];
     for minute in 1..4 {
-        client.read_exact(&mut part[..100_000]).expect("so much has been sent");
+        client.read_exact(&mut part[..100_000]).expect("enough data was sent");
         assert_eq!(connection.flush(at(59 * minute)), Flushed::Blocked);
         assert!(!connection.is_over(at(59 * minute + 1), STALL, Some(STALL)));
     }
     assert!(
         connection.is_over(at(59 * 3 + 61), STALL, None),
-        "now it has stood still for too long"
+        "the connection has stalled for too long"
     );
 }
 
@@ -56,7 +56,7 @@ fn what_is_not_taken_is_accounted_for_until_it_is() {
     let mut taken = 0;
     let mut part = vec![0; 1 << 20];
     while taken < all.end {
-        taken += client.read(&mut part).expect("it is open");
+        taken += client.read(&mut part).expect("the connection is open");
         assert_ne!(first.flush(at(1)), Flushed::Broken);
         first.charge(&account, &clients);
     }
