@@ -1,45 +1,48 @@
-//! How slowly a request may come in.
+//! Enforces a minimum rate at which a request must arrive.
 //!
-//! A client that sends a byte now and then keeps a connection, and the memory of its request, for as long as it likes if
-//! only silence is judged ("slowloris"). So a request has a time from its first byte to its last: the one in which
-//! silence is borne, and a second more for every [`RATE_MIN`] bytes that have come of it.
+//! With only an idle timeout, a client that sends an occasional byte could hold a connection and
+//! its request buffer indefinitely ("slowloris"). Each request therefore has a deadline counted
+//! from its first byte: the stall timeout, plus one second for every [`RATE_MIN`] bytes received.
 
 use ringhold_types::time::{Duration, Instant};
 
-/// What a client has to send of a request on the mean once the first patience is over, in bytes per second.
+/// Minimum average rate of a request after the initial timeout, in bytes per second.
 const RATE_MIN: u64 = 1024;
 
-/// How long a request may take of which `len` bytes have come.
+/// Returns the time allowed for a request of which `len` bytes have arrived.
 pub(crate) fn time_max(len: usize, patience: Duration) -> Duration {
     let len = u64::try_from(len).unwrap_or(u64::MAX);
     patience.saturating_add(Duration::from_millis(len.saturating_mul(1000) / RATE_MIN))
 }
 
-/// A request that has not come whole.
+/// A partially received request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Coming {
-    /// How many turns had a whole request of its connection: another number is another request.
+    /// Number of batches that had a complete request from this connection. A change means that this
+    /// is a new request.
     pub(crate) turns_served: u32,
-    /// The bytes of it that have come.
+    /// Bytes of the request received so far.
     pub(crate) len: usize,
 }
 
-/// How fast the present request of a connection comes in.
+/// Tracks how fast a connection's current request is arriving.
 #[derive(Debug)]
 pub(crate) struct Pace {
-    /// When it was first seen, or when the bytes came that were seen then.
+    /// When the request was first observed, or when the bytes seen at that check arrived.
     began: Instant,
     is_coming: bool,
     turns_served: u32,
 }
 
 impl Pace {
-    /// The pace of a connection that has just been accepted.
+    /// Creates the tracker for a newly accepted connection.
     pub(crate) const fn new(now: Instant) -> Self {
         Self { began: now, is_coming: false, turns_served: 0 }
     }
 
-    /// Whether a request comes too slowly; `None`: none is coming, or it waits for us. Bytes last came at `active`.
+    /// Returns whether the current request is arriving too slowly. `coming` is `None` if there is
+    /// no partial request or the client is waiting for the server. `active` is when bytes last
+    /// arrived.
     pub(crate) fn is_too_slow(
         &mut self,
         (now, active): (Instant, Instant),
@@ -49,7 +52,8 @@ impl Pace {
         match coming {
             Some(coming) if coming.turns_served == self.turns_served => {
                 if !std::mem::replace(&mut self.is_coming, true) {
-                    // It began after the last look, which may be long ago.
+                    // The request began after the previous check, which may be long ago, so count
+                    // from its latest bytes.
                     self.began = self.began.max(active);
                 }
                 now.since(self.began) > time_max(coming.len, patience)

@@ -1,19 +1,19 @@
-//! Options of a client's TCP socket.
+//! Socket options for client TCP connections.
 
 use std::time::Duration;
 
 use mio::net::TcpStream;
 use socket2::{SockRef, TcpKeepalive};
 
-/// A silent connection is probed after this long, as in Redis (`tcp-keepalive 300`)…
+/// Idle time before the first keepalive probe, as in Redis (`tcp-keepalive 300`).
 const KEEPALIVE_TIME: Duration = Duration::from_secs(300);
-/// …every so often…
+/// Interval between keepalive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(100);
-/// …and is gone after so many probes without an answer.
+/// Number of unanswered probes after which the connection is closed.
 const KEEPALIVE_RETRIES: u32 = 3;
 
-/// Sends answers at once and notices clients that vanished. A socket that refuses an option still works, so
-/// failures are ignored.
+/// Disables Nagle's algorithm and enables keepalive. Errors are ignored, because the socket works
+/// without these options.
 pub(super) fn tune(stream: &TcpStream) {
     let socket = SockRef::from(stream);
     let keepalive = TcpKeepalive::new()

@@ -1,9 +1,11 @@
-//! The connections of a worker whose bytes are received, or sent, with one system call for many (`io_uring`).
+//! Batches the receives and sends of many connections into one system call with `io_uring`
+//! (docs/design/request-path.md).
 //!
-//! Where the kernel guards itself against its processor's flaws a system call costs more than all else that is done for a
-//! small request (docs/decisions/0058-one-system-call-for-many-connections.md). The poll says who is ready, as ever. Only the
-//! simple cases are taken together: connections with which nothing is to be done but to read them, and answers that nothing
-//! waits before. All others, and everybody where the system has no such call or forbids it, are served with a call each.
+//! With the kernel's CPU vulnerability mitigations, a system call costs more than all other work
+//! for a small request. The poll still reports which connections are ready. Only the simple cases
+//! are batched: connections that just need a read, and replies with no output queued before them.
+//! Other connections get one call each, as do all connections where `io_uring` is missing or
+//! forbidden.
 
 #[cfg(test)]
 mod tests;
@@ -19,40 +21,45 @@ use super::connection::{Queueing, Stream};
 use super::connections::Connections;
 use ring::Ring;
 
-/// The most connections that one call serves.
+/// Maximum number of connections per system call.
 const TOGETHER_MAX: usize = 32;
-/// What is received of each, in bytes; more is read from who has sent more.
+/// Bytes received per connection in a batched call. Any more is read with a separate call.
 const RECEIVED_LEN: usize = 16 * 1024;
-// Whoever has sent nothing yet may send that much, whatever others hold, and there is room for more where it is copied to.
+// A connection without buffered input may always receive this much, regardless of the buffer
+// budget, and the read buffer that it is copied to is larger.
 const _: () = assert!(RECEIVED_LEN < FREE_LEN_MAX && RECEIVED_LEN < READ_LEN);
 
-/// What a call did for each of some connections, in bytes; `None`: nothing, it is to be served by itself.
+/// The result of a batched call for each connection, in bytes. `None` means that the connection was
+/// skipped and needs its own call.
 type Outcomes = ArrayVec<Option<io::Result<usize>>, TOGETHER_MAX>;
 
-/// What a worker needs to serve many connections with one call. The default serves each by itself.
+/// A worker's state for batched socket calls. The default value batches nothing.
 #[derive(Default)]
 pub(super) struct UringBatch {
     ring: Option<Ring>,
-    /// What was received: [`RECEIVED_LEN`] bytes for each connection.
+    /// Receive buffers, [`RECEIVED_LEN`] bytes for each connection.
     buffers: Vec<u8>,
-    /// What was received for connections that follow one another in the queue of those who are ready.
+    /// The receive results for consecutive connections of the ready queue.
     received: Outcomes,
-    /// Which of them is served now.
+    /// The index in `received` of the connection being served.
     reading: usize,
-    /// What was sent of answers that follow one another.
+    /// The send results for consecutive replies.
     sent: Outcomes,
 }
 
 impl UringBatch {
-    /// For the thread that calls, if the system lets it.
+    /// Sets up `io_uring` for the calling thread, or falls back to individual calls if that fails.
     pub(super) fn open() -> Self {
         let ring = Ring::open();
         let len = if ring.is_some() { TOGETHER_MAX * RECEIVED_LEN } else { 0 };
         Self { ring, buffers: vec![0; len], ..Self::default() }
     }
 
-    /// Goes on to the first of `ready`, whose turn it is now; `left` of them have theirs before anything else happens to a
-    /// connection than to be answered. Receives for this one and for those after it, unless that was done.
+    /// Advances to the first connection in `ready`. If it has no batched result yet, receives for
+    /// it and the following connections in one call.
+    ///
+    /// The caller must serve the first `left` connections before it does anything else with a
+    /// connection, other than sending replies.
     pub(super) fn turn_to_next(
         &mut self,
         ready: &VecDeque<usize>,
@@ -73,7 +80,7 @@ impl UringBatch {
         let buffers = self.buffers.chunks_exact_mut(RECEIVED_LEN);
         self.received = ring.receive(ready.iter().take(left).zip(buffers).map(|(idx, buffer)| {
             let socket = connections.get(*idx).filter(|one| one.is_only_read()).map(|connection| {
-                // Once, though its number may stand there twice: see `Worker::read`.
+                // Receive only once, even if the index is queued twice; see `Worker::read`.
                 connection.queueing = Queueing::Batched;
                 connection.stream.descriptor()
             });
@@ -81,7 +88,8 @@ impl UringBatch {
         }));
     }
 
-    /// Reads from the connection whose turn it is: what was received for it already, and otherwise from its socket.
+    /// Reads from the current connection, using its batched result if there is one and its socket
+    /// otherwise.
     pub(super) fn read(&mut self, stream: &mut Stream, buffer: &mut [u8]) -> io::Result<usize> {
         let Some(received) = self.received.get_mut(self.reading).and_then(Option::take) else {
             return stream.read(buffer);
@@ -92,12 +100,12 @@ impl UringBatch {
         if len < RECEIVED_LEN {
             return Ok(len);
         }
-        // An end is met again with the next read, and an error as an end.
+        // The next read sees an EOF again, and sees an error as EOF.
         Ok(len + stream.read(&mut buffer[len..]).unwrap_or(0))
     }
 
-    /// What was sent of answer `number` of `turn`; `None`: nothing yet. To be asked for each answer, in their order. Sends
-    /// this one and those after it, unless that was done.
+    /// Returns the send result for reply `number` of `turn`, or `None` if the caller must send it.
+    /// Call this for every reply in order: the first call of each group sends the whole group.
     pub(super) fn sent(
         &mut self,
         turn: &RequestBatch,
@@ -124,7 +132,7 @@ impl UringBatch {
 #[cfg(target_os = "linux")]
 mod ring;
 
-/// Elsewhere each connection has calls of its own.
+/// A stub for other systems, where each connection uses its own calls.
 #[cfg(not(target_os = "linux"))]
 mod ring {
     use super::Outcomes;

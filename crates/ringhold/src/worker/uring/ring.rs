@@ -1,7 +1,8 @@
-//! The kernel's queue of calls (`io_uring`, see `io_uring_enter(2)`).
+//! A minimal wrapper around `io_uring` (see `io_uring_enter(2)`).
 //!
-//! No operation waits (`MSG_DONTWAIT`), so that all are over when the call returns that hands them over: nobody's buffer is
-//! lent for longer than that, and what each returns is what `recv(2)` and `send(2)` return.
+//! All operations are nonblocking (`MSG_DONTWAIT`), so they complete before the submitting call
+//! returns. The kernel never uses a buffer after that, and each result is the same as from
+//! `recv(2)` or `send(2)`.
 #![expect(unsafe_code, reason = "the kernel is handed the addresses of buffers")]
 
 use std::io;
@@ -15,24 +16,24 @@ use libc::{MSG_DONTWAIT, MSG_NOSIGNAL};
 
 use super::{Outcomes, TOGETHER_MAX};
 
-/// A queue that only the thread uses that has opened it.
+/// An `io_uring` instance, which only the thread that opened it may use.
 pub(super) struct Ring {
     queue: IoUring,
 }
 
 impl Ring {
-    /// `None` where the system has no such queue, or forbids it, as engines of containers do.
+    /// Returns `None` if `io_uring` is unavailable or forbidden, as it is by container runtimes.
     pub(super) fn open() -> Option<Self> {
         let mut builder = IoUring::builder();
         builder.setup_single_issuer().setup_coop_taskrun();
         let queue = builder.build(u32::try_from(TOGETHER_MAX).ok()?).ok()?;
-        // A sandbox may let it be opened and refuse what it is for.
+        // A sandbox may allow the setup but block the operations.
         queue.submit().ok()?;
         let mut ring = Self { queue };
         ring.is_of_use().then_some(ring)
     }
 
-    /// Whether what is sent with it is received with it.
+    /// Checks that data sent through the ring can be received through it.
     fn is_of_use(&mut self) -> bool {
         let (Ok(one), Ok(other)) = (UnixStream::pair(), UnixStream::pair()) else { return false };
         let from = [&one.0, &other.0].map(|socket| (Some(socket.as_raw_fd()), &b"?"[..]));
@@ -44,8 +45,8 @@ impl Ring {
         all.all(|outcome| matches!(outcome, Some(Ok(1)))) && buffers == [*b"?"; 2]
     }
 
-    /// Receives into each buffer what has come for the socket that it is for, if it is for one. At most [`TOGETHER_MAX`]
-    /// buffers are looked at.
+    /// Receives into each buffer from its socket, skipping those without one. Handles at most
+    /// [`TOGETHER_MAX`] buffers.
     pub(super) fn receive<'a>(
         &mut self,
         parts: impl Iterator<Item = (Option<i32>, &'a mut [u8])>,
@@ -54,12 +55,12 @@ impl Ring {
             let receive = opcode::Recv::new(types::Fd(socket?), buffer.as_mut_ptr(), len(buffer));
             Some(receive.flags(MSG_DONTWAIT).build())
         });
-        // SAFETY: the buffers are borrowed for `'a`, which does not end before this function does.
+        // SAFETY: the buffers are borrowed for `'a`, which outlives this call.
         unsafe { self.run(operations) }
     }
 
-    /// Sends as much of each buffer as the socket takes that it is for, if it is for one. At most [`TOGETHER_MAX`] buffers
-    /// are looked at.
+    /// Sends as much of each buffer as its socket accepts, skipping those without one. Handles at
+    /// most [`TOGETHER_MAX`] buffers.
     pub(super) fn send<'a>(
         &mut self,
         parts: impl Iterator<Item = (Option<i32>, &'a [u8])>,
@@ -68,15 +69,17 @@ impl Ring {
             let send = opcode::Send::new(types::Fd(socket?), buffer.as_ptr(), len(buffer));
             Some(send.flags(MSG_DONTWAIT | MSG_NOSIGNAL).build())
         });
-        // SAFETY: the buffers are borrowed for `'a`, which does not end before this function does.
+        // SAFETY: the buffers are borrowed for `'a`, which outlives this call.
         unsafe { self.run(operations) }
     }
 
-    /// Has the kernel do what there is, unless it is one thing: that is done as well without it.
+    /// Submits the operations and waits for all of them. A single operation is skipped, because a
+    /// plain system call is just as fast.
     ///
     /// # Safety
     ///
-    /// What the operations point at is theirs until this returns. Then they are over.
+    /// The memory that the operations point to must stay valid, and be used by nothing else, until
+    /// this returns. All operations are complete by then.
     unsafe fn run(&mut self, operations: impl Iterator<Item = Option<Entry>>) -> Outcomes {
         let mut outcomes = Outcomes::new();
         let mut entries = ArrayVec::<Entry, TOGETHER_MAX>::new();
@@ -87,7 +90,8 @@ impl Ring {
         if entries.len() < 2 {
             return outcomes;
         }
-        // SAFETY: that the pointers stay valid is the caller's part; it is not returned to before all operations are over.
+        // SAFETY: the caller keeps the pointers valid, and this function does not return before all
+        // operations are complete.
         let pushed = unsafe { self.queue.submission().push_multiple(&entries) };
         assert!(pushed.is_ok(), "an empty queue takes {TOGETHER_MAX} operations");
         let mut left = entries.len();
@@ -95,7 +99,7 @@ impl Ring {
             if let Err(error) = self.queue.submit_and_wait(left)
                 && !is_passing(&error)
             {
-                // Buffers are lent, and nobody says until when: not even unwinding may go on from here.
+                // The kernel may still be using the buffers, so even unwinding would be unsafe.
                 let _end = Abort;
                 panic!("the queue of system calls works: {error}");
             }
@@ -114,7 +118,7 @@ impl Ring {
     }
 }
 
-/// Ends the process when it is dropped.
+/// Aborts the process when dropped.
 struct Abort;
 
 impl Drop for Abort {
@@ -123,12 +127,13 @@ impl Drop for Abort {
     }
 }
 
-/// The kernel refuses greater lengths; what is longer is received or sent in part, as it may be anyway.
+/// Returns the buffer's length, capped at the kernel's limit. A longer buffer just causes a partial
+/// transfer, which callers handle anyway.
 fn len(buffer: &[u8]) -> u32 {
     u32::try_from(buffer.len()).unwrap_or(u32::MAX).min(i32::MAX.unsigned_abs())
 }
 
-/// Whether the kernel only says that it was interrupted, or has no memory for the moment.
+/// Returns whether the call was only interrupted or the kernel is temporarily out of memory.
 fn is_passing(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -1,4 +1,4 @@
-//! Facts about calls for many sockets, where the system has them.
+//! Tests of batched socket calls. They pass trivially where `io_uring` is unavailable.
 #![cfg(target_os = "linux")]
 
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -13,7 +13,7 @@ use ringhold_types::time::Instant;
 use super::*;
 use crate::worker::connection::Connection;
 
-/// What came of an operation: its bytes, or why there are none.
+/// Converts the outcomes to byte counts or error kinds, which can be compared.
 fn told(outcomes: Outcomes) -> Vec<Option<Result<usize, ErrorKind>>> {
     let told = |outcome: io::Result<usize>| outcome.map_err(|error| error.kind());
     outcomes.into_iter().map(|outcome| outcome.map(told)).collect()
@@ -74,7 +74,7 @@ fn one_socket_is_left_to_a_call_of_its_own() {
     assert_eq!(told(ring.send(parts.into_iter())), [None, None]);
 }
 
-/// So many connections that are to be read, with their clients.
+/// Returns `count` connections that are queued for reading, and their clients' ends.
 fn crowd(count: usize) -> (Connections, Vec<UnixStream>) {
     let mut connections = Connections::default();
     let clients = (0..count).map(|_| {
@@ -101,7 +101,8 @@ fn what_is_received_with_others_reaches_its_own_connection() {
     for (idx, client) in clients.iter_mut().enumerate() {
         client.write_all(&text(idx)).expect("it is open");
     }
-    // Some stand there twice, as after another connection with their number; in between, requests of other members.
+    // Some indices are queued twice, as happens after an index is reused. Peer sessions are
+    // interleaved with them.
     let numbers = (0..70).flat_map(|idx| [idx, GUEST_FIRST + idx, idx / 2]);
     let mut ready: VecDeque<usize> = numbers.collect();
     let mut buffer = vec![0; READ_LEN];
