@@ -30,15 +30,15 @@ mod tests {
 
     #[test]
     fn a_client_that_vanished_is_noticed() {
-        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-        let address = listener.local_addr().expect("it is bound");
-        let client = TcpStream::connect(address).expect("it listens");
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
+        let address = listener.local_addr().expect("the listener has an address");
+        let client = TcpStream::connect(address).expect("the listener accepts connections");
         tune(&client);
         let socket = SockRef::from(&client);
-        assert!(socket.keepalive().expect("it can be read"));
-        assert!(socket.tcp_nodelay().expect("it can be read"));
-        assert_eq!(socket.tcp_keepalive_time().expect("it can be read"), KEEPALIVE_TIME);
-        assert_eq!(socket.tcp_keepalive_interval().expect("it can be read"), KEEPALIVE_INTERVAL);
-        assert_eq!(socket.tcp_keepalive_retries().expect("it can be read"), KEEPALIVE_RETRIES);
+        assert!(socket.keepalive().expect("the option is readable"));
+        assert!(socket.tcp_nodelay().expect("the option is readable"));
+        assert_eq!(socket.tcp_keepalive_time().expect("the option is readable"), KEEPALIVE_TIME);
+        assert_eq!(socket.tcp_keepalive_interval().expect("the option is readable"), KEEPALIVE_INTERVAL);
+        assert_eq!(socket.tcp_keepalive_retries().expect("the option is readable"), KEEPALIVE_RETRIES);
     }
 }

@@ -68,7 +68,7 @@ impl UringBatch {
     ) {
         debug_assert!(
             self.received.get(self.reading).is_none_or(Option::is_none),
-            "what was received is decoded"
+            "the previous connection's received data was consumed"
         );
         self.reading += 1;
         if self.reading < self.received.len() {

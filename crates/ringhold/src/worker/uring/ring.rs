@@ -3,7 +3,7 @@
 //! All operations are nonblocking (`MSG_DONTWAIT`), so they complete before the submitting call
 //! returns. The kernel never uses a buffer after that, and each result is the same as from
 //! `recv(2)` or `send(2)`.
-#![expect(unsafe_code, reason = "the kernel is handed the addresses of buffers")]
+#![expect(unsafe_code, reason = "passes buffer addresses to the kernel")]
 
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -93,7 +93,7 @@ impl Ring {
         // SAFETY: the caller keeps the pointers valid, and this function does not return before all
         // operations are complete.
         let pushed = unsafe { self.queue.submission().push_multiple(&entries) };
-        assert!(pushed.is_ok(), "an empty queue takes {TOGETHER_MAX} operations");
+        assert!(pushed.is_ok(), "an empty submission queue holds {TOGETHER_MAX} operations");
         let mut left = entries.len();
         while left > 0 {
             if let Err(error) = self.queue.submit_and_wait(left)
@@ -101,7 +101,7 @@ impl Ring {
             {
                 // The kernel may still be using the buffers, so even unwinding would be unsafe.
                 let _end = Abort;
-                panic!("the queue of system calls works: {error}");
+                panic!("io_uring submission failed: {error}");
             }
             for done in self.queue.completion() {
                 let len = usize::try_from(done.result());

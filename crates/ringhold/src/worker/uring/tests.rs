@@ -20,15 +20,15 @@ fn told(outcomes: Outcomes) -> Vec<Option<Result<usize, ErrorKind>>> {
 }
 
 fn pairs<const COUNT: usize>() -> [(UnixStream, UnixStream); COUNT] {
-    std::array::from_fn(|_| UnixStream::pair().expect("two sockets"))
+    std::array::from_fn(|_| UnixStream::pair().expect("a socket pair can be created"))
 }
 
 #[test]
 fn each_socket_is_received_from_as_if_it_were_alone() {
     let Some(mut ring) = Ring::open() else { return };
     let [silent, mut short, mut long, gone, skipped] = pairs();
-    short.1.write_all(b"short").expect("it is open");
-    long.1.write_all(&[b'l'; 100]).expect("it is open");
+    short.1.write_all(b"short").expect("the connection is open");
+    long.1.write_all(&[b'l'; 100]).expect("the connection is open");
     drop(gone.1);
     let mut buffers = [[0; 10]; 5];
     let sockets = [
@@ -44,7 +44,7 @@ fn each_socket_is_received_from_as_if_it_were_alone() {
         [Some(Err(ErrorKind::WouldBlock)), Some(Ok(5)), Some(Ok(10)), Some(Ok(0)), None]
     );
     assert_eq!((&buffers[1][..5], &buffers[2]), (&b"short"[..], b"llllllllll"));
-    assert_eq!(long.0.read(&mut [0; 100]).expect("the rest is there"), 90);
+    assert_eq!(long.0.read(&mut [0; 100]).expect("the remainder is still in the socket"), 90);
     drop(skipped);
 }
 
@@ -62,7 +62,7 @@ fn each_socket_takes_what_it_has_room_for_and_who_is_gone_harms_nobody() {
     let again = told(ring.send(parts[..2].iter().map(|(to, part)| (Some(to.as_raw_fd()), *part))));
     assert_eq!(again, [Some(Ok(5)), Some(Err(ErrorKind::WouldBlock))]);
     let mut read = [0; 10];
-    short.1.read_exact(&mut read).expect("both came");
+    short.1.read_exact(&mut read).expect("both sends arrived");
     assert_eq!(&read, b"shortshort");
 }
 
@@ -78,8 +78,8 @@ fn one_socket_is_left_to_a_call_of_its_own() {
 fn crowd(count: usize) -> (Connections, Vec<UnixStream>) {
     let mut connections = Connections::default();
     let clients = (0..count).map(|_| {
-        let (ours, client) = UnixStream::pair().expect("two sockets");
-        ours.set_nonblocking(true).expect("it is a socket");
+        let (ours, client) = UnixStream::pair().expect("a socket pair can be created");
+        ours.set_nonblocking(true).expect("the socket can be made nonblocking");
         let stream = Stream::Unix(Ours::from_std(ours));
         let mut connection = Connection::new(stream, Session::http(), Instant(0));
         connection.queueing = Queueing::Queued;
@@ -97,9 +97,9 @@ fn what_is_received_with_others_reaches_its_own_connection() {
         return;
     }
     let (mut connections, mut clients) = crowd(70);
-    let text = |idx: usize| vec![u8::try_from(idx).expect("it is small"); 1 + idx * 300];
+    let text = |idx: usize| vec![u8::try_from(idx).expect("the index fits in u8"); 1 + idx * 300];
     for (idx, client) in clients.iter_mut().enumerate() {
-        client.write_all(&text(idx)).expect("it is open");
+        client.write_all(&text(idx)).expect("the connection is open");
     }
     // Some indices are queued twice, as happens after an index is reused. Peer sessions are
     // interleaved with them.
@@ -109,19 +109,19 @@ fn what_is_received_with_others_reaches_its_own_connection() {
     let mut served = 0;
     while !ready.is_empty() {
         together.turn_to_next(&ready, ready.len(), &mut connections);
-        let idx = ready.pop_front().expect("there is one");
+        let idx = ready.pop_front().expect("the queue is not empty");
         let Some(connection) = connections.get(idx) else { continue };
         if !connection.leave_queue() {
             continue;
         }
         if idx == 0 {
-            let next = connections.get(1).expect("it is there").stream.read(&mut buffer);
-            let why = next.expect_err("it was received with the first").kind();
+            let next = connections.get(1).expect("the connection exists").stream.read(&mut buffer);
+            let why = next.expect_err("its data was received in the first batch").kind();
             assert_eq!(why, ErrorKind::WouldBlock);
         }
-        let stream = &mut connections.get(idx).expect("it is there").stream;
-        let len = together.read(stream, &mut buffer).expect("something came");
-        assert!(buffer[..len] == text(idx), "{len} bytes for {idx}");
+        let stream = &mut connections.get(idx).expect("the connection exists").stream;
+        let len = together.read(stream, &mut buffer).expect("data is available");
+        assert!(buffer[..len] == text(idx), "wrong data ({len} bytes) for connection {idx}");
         served += 1;
     }
     assert_eq!(served, 70);
