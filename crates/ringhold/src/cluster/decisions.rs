@@ -5,6 +5,7 @@ use ringhold_cluster::map::balancing::{
     Alternative, Cause, Decision, Level, Means, Outcome, Shift,
 };
 use ringhold_types::id::NodeId;
+use ringhold_types::size::ByteSize;
 use serde_json::{Value, json};
 
 /// Converts a level to a ratio, where 1.0 is a node's fair share of the load or all of its memory.
@@ -88,7 +89,7 @@ pub(crate) fn words(map: &Map, decision: &Decision) -> String {
         sentences.push(format!("Slot {number} accounts for most of it and cannot be split."));
     }
     sentences.extend(decision.refused.iter().filter_map(|refused| {
-        let (most, len) = (amount(*cause, refused.level), refused.len);
+        let (most, len) = (amount(*cause, refused.level), ByteSize(refused.len));
         match refused.means {
             Means::Nothing => None,
             Means::HandOvers => Some(format!("Without moving any data, the maximum would have been {most}.")),
