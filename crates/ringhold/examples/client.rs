@@ -1,4 +1,7 @@
-//! Talks to a running node or cluster: `cargo run -p ringhold --example client`, beside `cargo run --release -- serve`.
+//! Connects to a running node or cluster.
+//!
+//! Start a node with `cargo run --release -- serve`, then run
+//! `cargo run -p ringhold --example client`.
 
 #![expect(clippy::print_stdout, reason = "an example talks to its reader")]
 
@@ -16,7 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         println!("greeting: {:?}", client.get("greeting").await?);
         println!("visits: {}", client.incr("visits", 1).await?);
 
-        // However many ask for a page that is missing, it is made once.
+        // A missing page is built only once, however many callers request it concurrently.
         let page = client.get_or_load("page:1", || async {
             println!("making the page");
             Ok::<_, std::io::Error>(Some("<h1>one</h1>"))

@@ -1,4 +1,5 @@
-//! A node in this process, which anybody can use meanwhile: `cargo run -p ringhold --example embed`.
+//! Runs a node inside this process and serves external clients until Enter is pressed:
+//! `cargo run -p ringhold --example embed`.
 
 #![expect(clippy::print_stdout, reason = "an example talks to its reader")]
 
@@ -8,7 +9,7 @@ use ringhold::Node;
 use ringhold::settings::Settings;
 
 fn main() -> Result<(), Box<dyn Error>> {
-    // Of 512 MiB it takes half, served by two threads. With `settings.join` it is a member of a cluster.
+    // Use half of 512 MiB and two worker threads. Set `settings.join` to join a cluster.
     let settings = Settings::defaults(512 << 20, 2, "embedded");
     let node = Node::start(&settings)?;
     println!("try: curl http://{}/v1/keys/greeting", node.http()[0]);

@@ -1,6 +1,7 @@
-//! A program whose processes share a cache: each holds a part of it, and a copy of another's.
+//! A program whose processes form a cluster: each holds part of the cache and backs up other parts.
 //!
-//! `cargo run -p ringhold --example member` in one terminal, and in others what the first one prints.
+//! Run `cargo run -p ringhold --example member`, then run the command that it prints in other
+//! terminals.
 
 #![expect(clippy::print_stdout, reason = "an example talks to its reader")]
 

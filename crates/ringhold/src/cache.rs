@@ -1,4 +1,4 @@
-//! The engine alone: a cache in this process, without a network.
+//! An in-process cache: the storage engine without networking.
 
 use std::fmt;
 use std::sync::Arc;
@@ -19,14 +19,18 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::random::random_u64;
 use crate::shards::Shards;
 
-/// After so many writes one looks for entries of its shard that have expired, and at most at so many.
+/// About one write in `WRITES_PER_TICK` also removes expired entries from its shard, examining at
+/// most `TICK_ITEMS` entries.
 const WRITES_PER_TICK: u64 = 64;
 const TICK_ITEMS: u64 = 256;
 
-/// A cache in this process: the memory of a node, and nothing else of it. Any thread can use it at any time; there is no runtime, and no thread of its own.
+/// An in-process cache that uses a node's storage engine without any networking.
 ///
-/// It never takes more than it was given: when it is full, entries that nobody read lately make room. Values are copied in and out. It has no namespaces; [`Cache::set_for`] and [`Cache::remove`] are what
-/// [`Client`](crate::Client) calls `set(…).ttl(…)` and `delete`.
+/// The cache is thread-safe. It needs no async runtime and starts no threads.
+///
+/// Memory use never exceeds the configured limit: a full cache evicts entries that have not been
+/// read recently. Values are copied in and out. There are no namespaces. [`Cache::set_for`] and
+/// [`Cache::remove`] correspond to `set(…).ttl(…)` and `delete` on a [`Client`](crate::Client).
 ///
 /// # Examples
 ///
@@ -45,7 +49,7 @@ const TICK_ITEMS: u64 = 256;
 pub struct Cache {
     shards: Shards,
     seed: HashSeed,
-    /// The wall clock when the monotonic one was at 0, in microseconds.
+    /// Unix time in microseconds at which the monotonic clock read 0.
     unix_start: u64,
     budget: Arc<Budget>,
 }
@@ -56,13 +60,13 @@ impl fmt::Debug for Cache {
     }
 }
 
-/// Why a [`Cache`] was not made, or an entry not stored.
+/// An error from creating a [`Cache`] or storing an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum CacheError {
-    /// The memory cannot be divided as asked for.
+    /// The memory limit is invalid.
     Memory(ConfigError),
-    /// The entry cannot be stored; the one before stays.
+    /// The entry could not be stored. Any previous value is unchanged.
     Entry(UpdateError),
 }
 
@@ -78,16 +82,17 @@ impl fmt::Display for CacheError {
 impl std::error::Error for CacheError {}
 
 impl Cache {
-    /// An empty cache that takes at most so many bytes, its tables included; 8 MiB is the least.
+    /// Creates an empty cache that uses at most `bytes` of memory, including its index. The minimum
+    /// is 8 MiB.
     ///
     /// # Errors
     ///
-    /// [`CacheError::Memory`]: it is too little, or more than can be addressed.
+    /// Returns [`CacheError::Memory`] if `bytes` is too small, or too large to address.
     pub fn new(bytes: u64) -> Result<Self, CacheError> {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let config = EngineConfig { limit: bytes, cores, value_len_max: None };
         let geometry = Geometry::new(&config).map_err(CacheError::Memory)?;
-        // Keys may be chosen by others: without a secret they could be made to meet in one place.
+        // A random seed prevents untrusted keys from being chosen to collide.
         let seed = HashSeed::new(random_u64().unwrap_or_default());
         let budget = Budget::new(&geometry);
         let cells = (0..geometry.shards).map(|idx| ShardState::new(idx, &geometry, seed, &budget));
@@ -95,13 +100,17 @@ impl Cache {
         Ok(Self { shards: Shards::new(cells.collect()), seed, unix_start, budget })
     }
 
-    /// A copy of a value; `None`: there is none.
+    /// Returns a copy of the value of `key`, or `None` if the key is missing.
     #[must_use]
     pub fn get(&self, key: impl AsRef<[u8]>) -> Option<Vec<u8>> {
         self.read(key, <[u8]>::to_vec)
     }
 
-    /// What `read` makes of a value, which is not copied unless it is longer than 64 KiB; `None`: there is none. Writes to entries nearby wait meanwhile; `read` must not use this cache.
+    /// Calls `read` with the value of `key` and returns its result, or `None` if the key is
+    /// missing.
+    ///
+    /// Values up to 64 KiB are not copied. Writes to the same shard block while `read` runs, so
+    /// `read` must not use this cache.
     pub fn read<R>(&self, key: impl AsRef<[u8]>, read: impl FnOnce(&[u8]) -> R) -> Option<R> {
         let (key, now) = (self.key(key.as_ref()), self.now());
         Access::each(&self.shards).read(key.at.slot, |cell| {
@@ -113,20 +122,21 @@ impl Cache {
         })
     }
 
-    /// Stores a value that lives until it has to make room.
+    /// Stores a value without expiry. It remains until it is removed or evicted.
     ///
     /// # Errors
     ///
-    /// [`CacheError::Entry`]: key or value are too long (64 KiB, and 8 MiB or an eighth of the cache).
+    /// Returns [`CacheError::Entry`] if the key exceeds 64 KiB, or the value exceeds 8 MiB or one
+    /// eighth of the cache, whichever is less.
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<(), CacheError> {
         self.store((key.as_ref(), value.as_ref()), None)
     }
 
-    /// Stores a value that lives for `ttl` at most.
+    /// Stores a value that expires after `ttl`. It may be evicted earlier.
     ///
     /// # Errors
     ///
-    /// As [`Cache::set`].
+    /// See [`Cache::set`].
     pub fn set_for(
         &self,
         key: impl AsRef<[u8]>,
@@ -145,13 +155,13 @@ impl Cache {
         self.change(key, ttl, put).map(drop).map_err(CacheError::Entry)
     }
 
-    /// Removes a key; whether it had a value.
+    /// Removes `key` and returns whether it existed.
     pub fn remove(&self, key: impl AsRef<[u8]>) -> bool {
         let removed = self.change(key.as_ref(), None, |_| Decision::Delete);
         matches!(removed, Ok(Outcome::Deleted))
     }
 
-    /// Does what `decide` says, which is told when an entry ends that lives for `ttl`.
+    /// Applies the decision of `decide`, which receives the deadline that corresponds to `ttl`.
     fn change<'v>(
         &self,
         key: &[u8],
@@ -160,7 +170,7 @@ impl Cache {
     ) -> Result<Outcome, UpdateError> {
         let (key, now) = (self.key(key), self.now());
         Access::each(&self.shards).write(key.at.slot, |cell, cells| {
-            // One write in so many, as the clock has it.
+            // Sample writes by the clock, which avoids keeping a counter.
             if (now.unix_micros / 8).is_multiple_of(WRITES_PER_TICK) {
                 cell.tick(now, TICK_ITEMS);
             }
@@ -169,14 +179,15 @@ impl Cache {
         })
     }
 
-    /// Removes everything.
+    /// Removes all entries.
     pub fn clear(&self) {
         let now = self.now();
         Access::each(&self.shards)
             .change_each(|cell, slot| cell.clear(NamespaceId::DEFAULT, slot, now));
     }
 
-    /// The number of entries, those included that have expired and were not looked for yet. Looks at every shard.
+    /// Returns the number of entries, including expired ones that have not been removed yet. Visits
+    /// every shard.
     #[must_use]
     pub fn len(&self) -> u64 {
         let mut entries = 0;
@@ -184,13 +195,13 @@ impl Cache {
         entries
     }
 
-    /// Whether there is no entry.
+    /// Returns whether the cache has no entries.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The bytes that are in use, of those that the cache was given.
+    /// Returns the number of bytes of the memory limit that are in use.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.budget.used()
@@ -200,7 +211,8 @@ impl Cache {
         Key { namespace: NamespaceId::DEFAULT, bytes, at: self.seed.key(bytes) }
     }
 
-    /// Time goes on evenly, whatever becomes of the wall clock.
+    /// Derives the current time from the monotonic clock, so that wall clock changes do not affect
+    /// expiry.
     fn now(&self) -> Now {
         let micros = micros(ClockId::Monotonic);
         Now {

@@ -1,7 +1,10 @@
-//! A client of a cluster, or of one node.
+//! An async client for a cluster or a single node.
 //!
-//! [`Client`] asks the node that has a key, and any other one if that cannot be reached: every node answers for every key. It learns of changes of the cluster as they
-//! happen. What it decides is in `ringhold_node::client_policy`; here are the connections.
+//! [`Client`] sends each request to the key's primary. If that node is unreachable it uses another
+//! one, since every node can serve every key. It follows cluster changes as they happen.
+//!
+//! This module handles connections and I/O. The routing and retry policy is in
+//! `ringhold_node::client_policy`.
 
 mod builder;
 mod cluster;
@@ -68,19 +71,23 @@ use pool::Sent;
 use request::{Ask, Request};
 use response::Answer;
 
-/// The path of the keys of the default namespace.
+/// Path prefix of the keys in the default namespace.
 const KEYS: &str = "/v1/keys/";
 
-/// One read of a value in so many asks whether its key is hot.
+/// Over HTTP, one read in this many also checks whether its key is hot.
 const HEAT_EVERY: u64 = 32;
-/// The same over RESP, which has no word for it: that one is asked over HTTP, in system calls of its own.
+/// The same interval over RESP. It is longer because RESP cannot report hot keys, so each check is
+/// a separate HTTP request with its own system calls.
 const HEAT_EVERY_RESP: u64 = 256;
 
-/// Requests that a node may hold for some seconds have so long at least.
+/// Minimum timeout for requests that a node may hold open for several seconds.
 const HELD_WITHIN: Duration = Duration::from_secs(10);
 
-/// A client. Clones share their connections, and the last one to go closes them. It needs a tokio runtime with `enable_all`, and follows changes of the cluster for as long
-/// as the one lives in which it was made.
+/// A client for a Ringhold cluster.
+///
+/// Clones share their connections, which close when the last clone is dropped. The client needs a
+/// tokio runtime built with `enable_all`. It follows cluster changes for as long as the runtime
+/// that created it is running.
 ///
 /// # Examples
 ///
@@ -114,7 +121,7 @@ const HELD_WITHIN: Duration = Duration::from_secs(10);
 #[derive(Clone)]
 pub struct Client {
     inner: Arc<Inner>,
-    /// The path of keys: of the namespace.
+    /// Path prefix of the keys in this client's namespace.
     path: Arc<str>,
 }
 
@@ -124,27 +131,27 @@ impl fmt::Debug for Client {
     }
 }
 
-/// What all clones share.
+/// State shared by all clones of a client.
 struct Inner {
     routes: RwLock<Arc<Routes>>,
-    /// Those who were named when the client was made: perhaps all that it can reach.
+    /// The nodes given at connection time. They may be the only ones that this client can reach.
     seeds: Vec<Arc<Link>>,
-    /// The node that this is a client of, if that is in this process.
+    /// The in-process node, if this client belongs to one.
     local: Option<Arc<Local>>,
     settings: ClientBuilder,
     budget: Budget,
     turns: Turns,
-    /// Something is wrong with a node: the map may have changed.
+    /// Notified when a request to a node fails or is slow, which suggests that the map has changed.
     trouble: Arc<Notify>,
     flights: Flights,
     near: Option<Near>,
-    /// Keys that any node is asked for.
+    /// Hot keys, whose reads may go to any node.
     spread: Spread,
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        // Who waits for the next map sees that nobody needs it.
+        // Wake the background tasks, so that they notice that the client is gone and exit.
         self.trouble.notify_one();
         if let Some(near) = &self.near {
             near.woken.notify_waiters();
@@ -152,18 +159,19 @@ impl Drop for Inner {
     }
 }
 
-/// Who can be asked, and who has what.
+/// The client's view of the cluster: its nodes and the owners of each slot.
 struct Routes {
-    /// The cluster's id, and the index of its map.
+    /// The cluster id and the map index.
     cluster: String,
     idx: u64,
     table: Table,
-    /// In the order of the table.
+    /// The endpoints, indexed like the nodes in `table`.
     links: Vec<Arc<Link>>,
 }
 
 impl Routes {
-    /// The error of a request that no node could be asked: those that are down, each with the reason, and others for which there is one.
+    /// Builds the error for a request that reached no node. Lists every node that is down, and
+    /// every other node for which `otherwise` returns a reason.
     fn unreachable(
         &self,
         request: &Request<'_>,
@@ -177,14 +185,14 @@ impl Routes {
     }
 }
 
-/// A request that was sent, or was to be.
+/// One attempt at a request, which was either sent or failed before sending.
 struct Started {
     routes: Arc<Routes>,
     node: NodeIdx,
     sent: Sent,
 }
 
-/// What came of an attempt.
+/// The result of one attempt.
 struct Outcome {
     node: NodeIdx,
     heard: Heard,
@@ -204,38 +212,47 @@ impl Outcome {
 }
 
 impl Client {
-    /// Connects to a cluster through the first of these nodes that answers: `HOST:PORT` where it serves HTTP ([`Node::http`](crate::Node::http)), or `http://HOST:PORT`. The others of the
-    /// cluster are found. Where a node has just been started, it is waited for, for some seconds.
+    /// Connects to a cluster through the first of `nodes` that responds, and discovers the other
+    /// nodes.
+    ///
+    /// Each address is a node's HTTP address ([`Node::http`](crate::Node::http)), as `HOST:PORT` or
+    /// `http://HOST:PORT`. If a node is still starting, this waits for it for a few seconds.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Unreachable`] names each of them, and why it cannot be asked; [`ClientError::Refused`]: a password is needed.
+    /// - [`ClientError::Unreachable`] if no node responds. It lists each node with the cause.
+    /// - [`ClientError::Refused`] if the password is missing or wrong.
     pub async fn connect(
         nodes: impl IntoIterator<Item = impl Into<String>>,
     ) -> Result<Self, ClientError> {
         Self::builder().connect(nodes).await
     }
 
-    /// A client with other settings.
+    /// Returns a builder for a client with custom settings.
     #[must_use]
     pub const fn builder() -> ClientBuilder {
         ClientBuilder::new()
     }
 
-    /// This client for the keys of another namespace, which has to be there: `PUT /v1/ns/NAME` makes one, with its quota and times to live (docs/guide/first-steps.md). Without it they are those of `default`. What is asked of one that
-    /// is not there is refused, as [`ClientError::Refused`] with the code `no-such-namespace`.
+    /// Returns a client for the namespace `name` that shares this client's connections. A new
+    /// client uses the namespace `default`.
+    ///
+    /// The namespace must exist. Create it, with its quota and default TTL, using `PUT /v1/ns/NAME`
+    /// (see docs/guide/namespaces.md). Requests to a missing namespace fail with
+    /// [`ClientError::Refused`] and the code `no-such-namespace`.
     #[must_use]
     pub fn namespace(&self, name: &str) -> Self {
         Self { inner: Arc::clone(&self.inner), path: path_of(name).into() }
     }
 
-    /// How often values were read without a request: see [`ClientBuilder::near`].
+    /// Returns the near cache's statistics. See [`ClientBuilder::near`].
     #[must_use]
     pub fn near_stats(&self) -> NearStats {
         self.inner.near.as_ref().map(Near::stats).unwrap_or_default()
     }
 
-    /// The addresses where the nodes that have a key serve HTTP, the one that decides about it first, as far as this client knows; none before it has heard of the cluster.
+    /// Returns the HTTP addresses of the nodes that hold `key`, primary first, according to this
+    /// client's map. The list is empty until the client has received a map.
     #[must_use]
     pub fn locate(&self, key: impl AsRef<[u8]>) -> Vec<String> {
         let slot = Slot::of_key(key.as_ref());
@@ -253,7 +270,7 @@ impl Inner {
         Arc::clone(&self.routes.read())
     }
 
-    /// Has a request answered, by whichever node it takes.
+    /// Executes a request, retrying on other nodes as needed.
     async fn exchange(&self, request: &Request<'_>) -> Result<Answer, ClientError> {
         let (begun, within) = (Moment::now(), self.within(request));
         let turn = self.turns.next(within).await;
@@ -266,7 +283,8 @@ impl Inner {
         self.finish(&mut call, request, started, begun).await
     }
 
-    /// How to read a value: now and then with what says whether its key is hot.
+    /// Returns the operation for a plain read. A random sample of reads also checks whether the key
+    /// is hot.
     fn ask_value(&self) -> Ask<'static> {
         let every = match self.settings.access.transport {
             Transport::Http => HEAT_EVERY,
@@ -275,7 +293,7 @@ impl Inner {
         if any_number().is_multiple_of(every) { Ask::ValueAndHeat } else { Ask::Value }
     }
 
-    /// What is decided about a request begins with this.
+    /// Creates the routing and retry state for a request.
     fn call(&self, request: &Request<'_>) -> Call {
         let call = Call::new(request.effect, self.within(request));
         let key = request.key.filter(|_| matches!(request.ask, Ask::Value | Ask::ValueAndHeat));
@@ -285,19 +303,20 @@ impl Inner {
         call.anywhere(usize::try_from(any_number()).unwrap_or(0))
     }
 
-    /// Has no value used that was read before the end of this request, if that writes.
+    /// For a write, returns a guard that invalidates near cache values read before the write ends.
     fn writing(&self, request: &Request<'_>) -> Option<Writing<'_>> {
         let near = self.near.as_ref().filter(|_| request.effect == Effect::Write)?;
         Some(near.write(request.key?))
     }
 
-    /// How long a request may take, all attempts together.
+    /// Returns the timeout for a request, over all attempts.
     fn within(&self, request: &Request<'_>) -> Duration {
         let within = self.settings.timeout;
         if request.is_held { within.max(HELD_WITHIN) } else { within }
     }
 
-    /// Sends a request to the node that is to be asked next, which has so much time `left`; `None`: there is none.
+    /// Sends the next attempt, which must finish within `left`. Returns `None` if there is no node
+    /// to try.
     fn start(&self, call: &mut Call, request: &Request<'_>, left: Duration) -> Option<Started> {
         let routes = self.routes();
         let slot = request.slot().unwrap_or_else(any_slot);
@@ -314,7 +333,7 @@ impl Inner {
         Some(Started { routes, node, sent })
     }
 
-    /// Waits for the answer, and asks again where that is right.
+    /// Waits for the response and retries where the policy allows.
     async fn finish(
         &self,
         call: &mut Call,
@@ -331,21 +350,22 @@ impl Inner {
                 self.note_heat(request, &answer);
                 Ok(answer)
             }
-            // What is seldom needed is kept out of every request's way.
+            // Box the slow path, to keep the future of the common case small.
             event @ (Event::Over(_) | Event::Late) => {
                 Box::pin(self.go_on(call, request, (started, event), begun)).await
             }
         }
     }
 
-    /// Notes that a key is hot, if the answer says so.
+    /// Records the key as hot if the response marks it so.
     fn note_heat(&self, request: &Request<'_>, answer: &Answer) {
         if let Some(key) = request.key.filter(|_| answer.is_hot) {
             self.spread.note(key, boot_time());
         }
     }
 
-    /// Goes on after the first that was heard of a request, which was not an answer to take.
+    /// Continues a request whose first attempt failed or is late: hedges, retries or returns the
+    /// error.
     async fn go_on(
         &self,
         call: &mut Call,
@@ -364,7 +384,7 @@ impl Inner {
             };
             let Outcome { node, heard, answer, why } = outcome;
             if heard == Heard::NotAsked && self.local.as_deref().is_some_and(local::is_stopped) {
-                // It will not be back.
+                // A stopped in-process node never returns, so do not retry.
                 let when = (heard, begun.elapsed());
                 return Err(not_done(request, (&routes, node), (answer, why), when));
             }
@@ -386,7 +406,7 @@ impl Inner {
                 sleep(after).await;
             }
             if !Arc::ptr_eq(&self.routes(), &routes) {
-                // Nodes have other numbers now.
+                // The new map may index the nodes differently.
                 call.forget();
             }
             let left = self.within(request).saturating_sub(begun.elapsed());
@@ -396,7 +416,7 @@ impl Inner {
         }
     }
 
-    /// Waits for an answer that is late. A read is sent to another node too.
+    /// Waits for a late response. Hedges a read by also sending it to another node.
     async fn wait(
         &self,
         call: &mut Call,
@@ -431,7 +451,7 @@ impl Inner {
                     without = Some(outcome);
                 }
             }
-            // One that brings no answer ends the wait only when it was the last.
+            // A failed attempt ends the wait only if no other attempt is pending.
             let is_over = both.iter().all(Option::is_none);
             without.take_if(|_| is_over).map_or(Poll::Pending, Poll::Ready)
         });
@@ -441,7 +461,7 @@ impl Inner {
     }
 }
 
-/// A number by chance.
+/// Returns a random number from a thread-local generator.
 fn any_number() -> u64 {
     thread_local! {
         static NUMBERS: RefCell<Prng> = RefCell::new(Prng::new(random_u64().unwrap_or_default()));
@@ -449,12 +469,12 @@ fn any_number() -> u64 {
     NUMBERS.with_borrow_mut(Prng::next_u64)
 }
 
-/// For what is about no key: it begins at any node.
+/// Returns a random slot, so that a request without a key starts at a random node.
 fn any_slot() -> Slot {
     u16::try_from(any_number() % u64::from(SLOTS)).ok().and_then(Slot::new).unwrap_or(Slot::MIN)
 }
 
-/// The path of the keys of a namespace.
+/// Returns the path prefix of a namespace's keys.
 fn path_of(namespace: &str) -> String {
     if namespace == "default" {
         return KEYS.to_owned();
@@ -464,7 +484,7 @@ fn path_of(namespace: &str) -> String {
     format!("/v1/ns/{name}/keys/")
 }
 
-/// The error of a write that may have been done.
+/// Builds the error for a write whose outcome is unknown.
 fn unknown(
     routes: &Routes,
     node: NodeIdx,
@@ -476,7 +496,7 @@ fn unknown(
     ClientError::Unknown { node, why }
 }
 
-/// The error of what was not done.
+/// Builds the error for a request that was definitely not applied.
 fn not_done(
     request: &Request<'_>,
     (routes, node): (&Routes, NodeIdx),
@@ -494,7 +514,7 @@ fn not_done(
     })
 }
 
-/// The error that an answer is.
+/// Converts an error response into a [`ClientError`].
 fn refused(answer: &Answer) -> ClientError {
     ClientError::Refused(answer.problem())
 }

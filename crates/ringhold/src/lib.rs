@@ -1,22 +1,26 @@
-//! Ringhold as a library, by three doors:
+//! Ringhold, a distributed in-memory cache, as a library. It has three entry points:
 //!
-//! | | what it is | for |
+//! | Type | Description | Use it for |
 //! |---|---|---|
-//! | [`Cache`] | a cache in this process: no network, no threads, no runtime | one program on its own |
-//! | [`Client`] | a client of nodes that run elsewhere (`ringhold serve`) | programs that share a cache |
-//! | [`Node`] | a member of a cluster in this process, which also serves HTTP and RESP; [`Node::client`] asks it without a network | programs that are the cache |
+//! | [`Cache`] | An in-process cache without networking, threads or a runtime | a single program |
+//! | [`Client`] | A client for nodes that run elsewhere (`ringhold serve`) | programs that share a cache |
+//! | [`Node`] | An in-process cluster member that also serves HTTP and RESP; [`Node::client`] accesses it without a connection | programs that form the cache themselves |
 //!
-//! Client and node need a tokio runtime with `enable_all` (tokio's features `rt`, `net` and `time`). It runs on Linux. Values are read as [`Bytes`](https://docs.rs/bytes) of the crate `bytes`, version 1. What a release may change is said in
-//! docs/guide/rust.md of the repository.
+//! The library runs on Linux. [`Client`] and [`Node`] need a tokio runtime built with `enable_all`
+//! (tokio features `rt`, `net` and `time`). Values are returned as [`Bytes`](https://docs.rs/bytes)
+//! from version 1 of the `bytes` crate. For the compatibility policy, see docs/guide/rust.md in the
+//! repository.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
 //! use std::time::Duration;
 //!
-//! let client = ringhold::Client::connect(["127.0.0.1:7380"]).await?;       // `ringhold serve` runs there
+//! // Connect to a running `ringhold serve`.
+//! let client = ringhold::Client::connect(["127.0.0.1:7380"]).await?;
 //! client.set("greeting", "hello").ttl(Duration::from_secs(60)).await?;
 //!
-//! let node = ringhold::Node::builder("a").start().await?;                  // or it is a part of this program
+//! // Or embed a node in this program.
+//! let node = ringhold::Node::builder("a").start().await?;
 //! node.client().set("greeting", "hello").await?;
 //! node.leave(Duration::from_secs(30)).await;
 //! # Ok(())
@@ -30,8 +34,8 @@
 //! # Ok::<(), ringhold::CacheError>(())
 //! ```
 //!
-//! This crate is the edge: it owns sockets, threads, locks, clocks and files, and feeds the deterministic crates below.
-//! It knows nothing of the command line.
+//! This crate is the I/O layer: it owns the sockets, threads, locks, clocks and files, and drives
+//! the deterministic core crates. It does not depend on the command line.
 
 mod cache;
 pub mod client;

@@ -1,20 +1,26 @@
-//! The allocator of the engine's memory: blocks in huge pages, given back to the system when they are free.
+//! A slab allocator that backs the storage engine with huge pages and returns freed memory to the
+//! system.
 //!
-//! The engine takes nearly all of its memory in blocks of few sizes: log segments (16 to 256 KiB) and pages of large values
-//! (multiples of 4 KiB). A general allocator mixes them with everything else in small pages, so that a look-up misses the
-//! translation buffer, and keeps what is freed between what is not. Here blocks of one size share chunks of 2 MiB, which the
-//! system backs with one huge page each where it can (docs/decisions/0019); blocks that are freed beyond 4 MiB are
-//! given back at once, in their chunk if all of it is free. All else goes to the system's allocator: other sizes, and memory
-//! that is not asked for as zeros, which the engine's is; a list that grows passes through these sizes too, and is soon gone.
-//! While the engine grows fast, up to 4 MiB more are there before they are asked for (`ahead`).
+//! The engine allocates almost all of its memory in a few block sizes: log segments (16 to 256 KiB)
+//! and pages of large values (multiples of 4 KiB). A general-purpose allocator mixes these blocks
+//! with other data in small pages, which causes TLB misses on lookups and keeps freed memory
+//! trapped between live allocations.
 //!
-//! A program that embeds a node sets it as its global allocator, or does not: it changes nothing but time, memory and
-//! addresses.
+//! Here, blocks of one size share 2 MiB chunks, each backed by one huge page where possible
+//! (docs/design/engine.md). At most 4 MiB of free blocks stay resident. Any more are released at
+//! once, as a whole chunk if all of it is free. While the engine grows quickly, up to 4 MiB more is
+//! faulted in ahead of use (`prefault`).
 //!
-//! Invariants: a block is free or handed out; a chunk has blocks of one size; the list of a size has the chunks that have
-//! both free blocks and others.
+//! Other sizes go to the system allocator, and so do allocations that are not zeroed. The engine
+//! always requests zeroed memory, whereas a growing `Vec` only passes through these sizes briefly.
 //!
-//! The idea is that of slabs: J. Bonwick, "The Slab Allocator", USENIX Summer 1994.
+//! A program that embeds a node may install [`BlockAllocator`] as its global allocator. This is
+//! optional and affects only speed, memory use and address space.
+//!
+//! Invariants: a block is either free or allocated; all blocks of a chunk have one size; a size's
+//! list holds exactly the chunks that have both free and allocated blocks.
+//!
+//! See J. Bonwick, "The Slab Allocator", USENIX Summer 1994.
 
 mod prefault;
 #[cfg(test)]
@@ -26,64 +32,66 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use prefault::Ahead;
 
-/// Blocks are multiples of this, in bytes: the page of most machines. Where pages are longer a block could not be given back
-/// without its neighbours, and all memory is the system allocator's.
+/// Granularity of block sizes, in bytes, equal to the page size of most machines. With larger pages
+/// a block could not be released without its neighbors, so the system allocator handles everything.
 const STEP: usize = 4096;
-/// Every multiple up to this is a size of its own, in bytes.
+/// Every multiple of [`STEP`] up to this size, in bytes, has its own size class.
 const STEPPED_MAX: usize = 64 * 1024;
-/// The one larger size, in bytes: segments of the largest engines.
+/// The only larger block size, in bytes: the segment size of the largest engines.
 const LARGEST: usize = 256 * 1024;
-/// The number of sizes, and the class of the largest.
+/// Number of size classes. The last one is for [`LARGEST`].
 const CLASSES: usize = STEPPED_MAX / STEP + 1;
-/// A huge page, in bytes.
+/// Size of a chunk in bytes, equal to one huge page.
 const CHUNK_LEN: usize = 2 << 20;
-/// The most chunks: 1 TiB. What is beyond goes to the system's allocator.
+/// Maximum number of chunks (1 TiB). Further allocations go to the system allocator.
 const CHUNKS_MAX: usize = 1 << 19;
-/// The words of a chunk's bitmap: it has 512 blocks at most.
+/// Number of words in a chunk's bitmap. A chunk has at most 512 blocks.
 const WORDS: usize = CHUNK_LEN / STEP / 64;
-/// Bytes of free blocks that keep their memory, so that what is freed and taken again costs no system call: this at most,
+/// Upper bound on the bytes of warm blocks. A warm block is free but still resident, so reusing it
+/// costs no system call.
 const WARM_MAX: usize = 4 << 20;
-/// this in any case,
+/// Number of bytes of warm blocks that is always allowed.
 const WARM_MIN: usize = 256 << 10;
-/// and between the two one byte in so many that are in chunks.
+/// Between those two bounds, warm blocks may make up one part in this many of all chunk memory.
 const WARM_PART: usize = 256;
-/// The most blocks whose memory is given back at a time because nobody asked for it.
+/// Maximum number of idle warm blocks that one call to [`cool`] releases.
 const COOLED_MAX: usize = 64;
-/// The most chunks of a size that are looked at for such a block.
+/// Maximum number of chunks per size class that are searched for a warm block.
 const LOOKED_AT: usize = 64;
-/// The most chunks that are looked at at a time for whether they may be huge pages again.
+/// Maximum number of chunks that one call to [`Blocks::mend`] examines.
 const MENDED_MAX: usize = 16;
-/// Free chunks that keep their memory.
+/// Maximum number of spare chunks that stay resident.
 const SPARE_WARM_MAX: usize = 1;
 
-/// The allocator; see the module.
+/// A global allocator tuned for the storage engine. See the [module documentation](self).
 #[derive(Debug, Default)]
 pub struct BlockAllocator;
 
-/// What a chunk of segments or whole pages is to have behind it.
+/// The page size that should back a chunk of segments or full value pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Pages {
-    /// A huge page.
+    /// One huge page.
     Huge,
-    /// Small ones, until it is full: what is given back of a huge one would come back with the next.
+    /// Small pages, until the chunk is full. With a huge page, the next access would make released
+    /// blocks resident again.
     Small,
-    /// The same, and it has given some back since [`Blocks::mend`] looked at it.
+    /// Small pages, and the chunk has released memory since [`Blocks::mend`] last examined it.
     Losing,
 }
 
-/// One huge page's blocks.
+/// The metadata of one chunk.
 #[derive(Clone, Copy, Debug)]
 struct Chunk {
-    /// A bit for each block that is free.
+    /// Bitmap of the free blocks.
     free: [u64; WORDS],
-    /// A bit for each free block without memory behind it.
+    /// Bitmap of the free blocks that are not resident.
     cold: [u64; WORDS],
     free_count: usize,
     class: usize,
-    /// Of a spare chunk: whether it keeps its memory.
+    /// For a spare chunk, whether it is still resident.
     is_warm: bool,
     pages: Pages,
-    /// Neighbours in the list of the class, or in that of the spare chunks; each number is one more than a chunk's.
+    /// Links in the size class's list or in the spare list, as chunk number plus one. 0 means none.
     before: usize,
     after: usize,
 }
@@ -101,27 +109,28 @@ impl Chunk {
     };
 }
 
-/// All blocks. At first all zero, so that it takes no memory in the program's file.
+/// The allocator's state. It starts as all zeros, so it takes no space in the executable.
 #[derive(Debug)]
 struct Blocks {
-    /// The address of the first chunk; 0 before the first block is taken, or when the system gives no room.
+    /// Address of the first chunk. 0 before the first allocation, or if the address space could not
+    /// be reserved.
     base: usize,
-    /// Whether room was asked for.
+    /// Whether reserving the address space has been attempted.
     is_asked: bool,
-    /// How many chunks fit the room, and how many were ever used.
+    /// Number of chunks that fit the reserved range, and the number used so far.
     room: usize,
     used: usize,
-    /// By class, the first chunk of its list; one more than its number.
+    /// Head of each size class's list, as chunk number plus one.
     heads: [usize; CLASSES],
-    /// By class, how many chunks it has.
+    /// Number of chunks in each size class.
     counts: [usize; CLASSES],
-    /// The first of the chunks without blocks, and how many of them keep their memory.
+    /// Head of the list of spare (entirely free) chunks, and the number of them that are resident.
     spare: usize,
     spare_warm: usize,
-    /// Bytes of free blocks that keep their memory, and the least that they were since [`cool`] looked.
+    /// Bytes of warm blocks: currently, and the minimum since the last call to [`cool`].
     warm: usize,
     warm_least: usize,
-    /// The chunk that [`Blocks::mend`] has looked at last.
+    /// The chunk that [`Blocks::mend`] examined last.
     mended_last: usize,
     ahead: Ahead,
     chunks: [Chunk; CHUNKS_MAX],
@@ -129,23 +138,27 @@ struct Blocks {
 
 static BLOCKS: Mutex<Blocks> = Mutex::new(Blocks::NONE);
 
-/// What the engine will take, in bytes; 0: unknown.
+/// The engine's expected size in bytes, or 0 if unknown.
 static EXPECTED: AtomicUsize = AtomicUsize::new(0);
 
-/// Tells how many bytes the engine will take. The last eighth of them gets small pages: which chunk is the last is not known
-/// before, and of a huge page there is all or nothing, so that a small engine would take more than it was given. To be
-/// called several times a second: it starts the thread of [`ahead`] when that is first needed.
+/// Sets the engine's expected size in bytes.
+///
+/// The last eighth gets small pages. A huge page is resident as a whole and the last chunk is not
+/// known in advance, so a small engine would otherwise exceed its limit.
+///
+/// Call this several times per second: it also starts the [`prefault`] thread when that is first
+/// needed.
 pub(crate) fn expect(bytes: u64) {
     EXPECTED.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     prefault::start();
 }
 
-/// Whether chunk `number` of an engine of `expected` bytes will surely be full.
+/// Returns whether chunk `number` is certain to fill up in an engine of `expected` bytes.
 fn will_be_full(number: usize, expected: usize) -> bool {
     expected == 0 || (number + 1) * CHUNK_LEN <= expected / 8 * 7
 }
 
-/// The class of blocks of `size` bytes; `None`: the system's allocator has them.
+/// Returns the size class for `size` bytes, or `None` if the system allocator handles that size.
 fn class_of(size: usize) -> Option<usize> {
     match size {
         LARGEST => Some(CLASSES - 1),
@@ -154,12 +167,13 @@ fn class_of(size: usize) -> Option<usize> {
     }
 }
 
-/// The size of the blocks of a class, in bytes.
+/// Returns the block size of a class, in bytes.
 fn size_of_class(class: usize) -> usize {
     if class == CLASSES - 1 { LARGEST } else { (class + 1) * STEP }
 }
 
-/// Whether blocks of this size are those of segments and whole pages, which are read at random.
+/// Returns whether blocks of this size benefit from huge pages. These are segments and full value
+/// pages, which are accessed randomly.
 fn is_huge(size: usize) -> bool {
     size >= 16 * 1024 && size.is_power_of_two()
 }
@@ -181,7 +195,8 @@ impl Blocks {
         chunks: [Chunk::EMPTY; CHUNKS_MAX],
     };
 
-    /// The address of a block of this class; `None` when there is no room.
+    /// Allocates a block of `class` and returns its address, or `None` if the reserved range is
+    /// exhausted.
     fn take(&mut self, class: usize) -> Option<usize> {
         if !self.is_asked {
             self.is_asked = true;
@@ -193,11 +208,13 @@ impl Blocks {
         Some(self.take_of(self.heads[class] - 1))
     }
 
-    /// Asks for huge pages for some of the chunks in small ones that are full and have lost no memory since they were looked at last:
-    /// that takes no more memory. The system puts them together in its own time (`khugepaged`). Else a node that has once given
-    /// entries away would keep small pages for good.
+    /// Restores huge pages for some small-page chunks that are full and have released no memory
+    /// since their last check.
+    ///
+    /// This costs no extra memory, and `khugepaged` merges the pages in the background. Without it,
+    /// a node that once migrated entries away would keep small pages forever.
     fn mend(&mut self) {
-        // Advice would wait for the thread that makes chunks ready.
+        // `madvise` would block behind the prefault thread.
         if self.ahead.is_growing() {
             return;
         }
@@ -215,7 +232,8 @@ impl Blocks {
         }
     }
 
-    /// The address of a block of a chunk that has free ones: one with memory behind it, if there is one.
+    /// Allocates a block from a chunk that has a free one, preferring a warm block, and returns its
+    /// address.
     fn take_of(&mut self, number: usize) -> usize {
         let chunk = &mut self.chunks[number];
         let size = size_of_class(chunk.class);
@@ -238,7 +256,8 @@ impl Blocks {
         self.base + number * CHUNK_LEN + (word * 64 + bit) * size
     }
 
-    /// A chunk with a free block that keeps its memory, in small pages: a huge one would be lost to the blocks beside it.
+    /// Finds a small-page chunk that has a warm block. Releasing a block from a huge page would
+    /// split the page for its neighbors.
     fn warm_chunk(&self) -> Option<usize> {
         let is_warm = |number: &usize| {
             let chunk = &self.chunks[*number];
@@ -253,18 +272,19 @@ impl Blocks {
         self.heads.iter().flat_map(chunks).find(is_warm)
     }
 
-    /// Whether a block at `address` is one of these.
+    /// Returns whether `address` belongs to this allocator.
     fn has(&self, address: usize) -> bool {
         self.base != 0 && (self.base..self.base + self.used * CHUNK_LEN).contains(&address)
     }
 
-    /// The size of the block at `address`, and whether its memory is more than free blocks keep.
+    /// Returns the size of the block at `address`, and whether keeping it warm would exceed the
+    /// limit.
     fn is_beyond(&self, address: usize) -> (usize, bool) {
         let size = size_of_class(self.chunks[self.number(address)].class);
         (size, self.warm + size > self.warm_max())
     }
 
-    /// The most bytes of free blocks that keep their memory.
+    /// Returns the current limit on warm blocks, in bytes.
     fn warm_max(&self) -> usize {
         (self.used * CHUNK_LEN / WARM_PART).clamp(WARM_MIN, WARM_MAX)
     }
@@ -273,15 +293,18 @@ impl Blocks {
         (address - self.base) / CHUNK_LEN
     }
 
-    /// Notes that a chunk loses memory in its middle; whether huge pages were wanted for it until now.
+    /// Records that a chunk releases part of its memory. Returns whether the chunk was set to use a
+    /// huge page until now.
     fn split_chunk(&mut self, number: usize) -> bool {
         let chunk = &mut self.chunks[number];
         let before = std::mem::replace(&mut chunk.pages, Pages::Losing);
         is_huge(size_of_class(chunk.class)) && before == Pages::Huge
     }
 
-    /// Takes a block back, which is cold if its memory went already. The chunk that is in no list any more, if it was the
-    /// last block of it and its memory has to go: [`Blocks::add_spare`] is to follow.
+    /// Frees a block. `is_cold` means that its memory has already been released.
+    ///
+    /// If the chunk is now entirely free and must be released, returns its number. The chunk is
+    /// then in no list, and the caller must call [`Blocks::add_spare`].
     fn give(&mut self, address: usize, is_cold: bool) -> Option<usize> {
         let number = self.number(address);
         let chunk = &mut self.chunks[number];
@@ -306,7 +329,8 @@ impl Blocks {
         if is_last { self.end_chunk(number) } else { None }
     }
 
-    /// A spare chunk or a new one, which is in no list then, and whether it has kept its memory.
+    /// Takes a spare or new chunk, which is then in no list. Returns its number and whether it is
+    /// resident.
     fn free_chunk(&mut self) -> Option<(usize, bool)> {
         if let Some(number) = self.spare.checked_sub(1) {
             let Chunk { after, is_warm, .. } = self.chunks[number];
@@ -321,10 +345,11 @@ impl Blocks {
         Some((self.used - 1, false))
     }
 
-    /// Begins the list of a class with a chunk of free blocks.
+    /// Adds a chunk of free blocks to the empty list of `class`.
     fn start_chunk(&mut self, class: usize) -> Option<()> {
         let size = size_of_class(class);
-        // The first chunk of a size may be the only one, for a few buffers: a huge page would be there as a whole.
+        // Use small pages for a size's first chunk. It may only ever hold a few buffers, and a huge
+        // page is resident as a whole.
         let is_first = self.counts[class] == 0;
         let ready = if is_huge(size) && !is_first { self.ahead.take() } else { None };
         let (number, mut is_warm) = match ready {
@@ -349,7 +374,8 @@ impl Blocks {
         let pages = if is_split { Pages::Small } else { Pages::Huge };
         self.chunks[number] =
             Chunk { free: all, cold, free_count: count, class, pages, ..Chunk::EMPTY };
-        // Advice would wait for the thread that makes the next one ready.
+        // A prefaulted chunk is already advised, and `madvise` would block behind the prefault
+        // thread.
         if ready.is_none() {
             system::prefer_huge(start, CHUNK_LEN, is_huge(size) && !is_split);
         }
@@ -358,7 +384,8 @@ impl Blocks {
         Some(())
     }
 
-    /// Puts a chunk all of whose blocks are free among the spare ones; or out of all lists, when its memory has to go first.
+    /// Moves an entirely free chunk to the spare list. If its memory must be released first, leaves
+    /// it in no list and returns its number.
     fn end_chunk(&mut self, number: usize) -> Option<usize> {
         self.unlink(number);
         let chunk = self.chunks[number];
@@ -401,7 +428,7 @@ impl Blocks {
     }
 }
 
-/// Stops the process: an allocator may not unwind.
+/// Aborts the process, because an allocator must not unwind.
 fn broken(_invariant: &str) -> ! {
     std::process::abort()
 }
@@ -414,20 +441,23 @@ fn lock(blocks: &Mutex<Blocks>) -> MutexGuard<'_, Blocks> {
     blocks.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The class of the blocks that a layout gets; `None`: the system's allocator has it.
+/// Returns the size class for a layout, or `None` if the system allocator handles it.
 fn class_of_layout(size: usize, align: usize) -> Option<usize> {
     class_of(size).filter(|_| align <= STEP)
 }
 
-/// The start of a block for a layout; `None`: the system's allocator has such, or there is no room.
+/// Allocates a block for a layout. Returns `None` if the layout has no size class or no block is
+/// available.
 fn take_block(size: usize, align: usize) -> Option<*mut u8> {
     let class = class_of_layout(size, align)?;
     let address = blocks().take(class)?;
     Some(std::ptr::with_exposed_provenance_mut(address))
 }
 
-/// Takes a block back; false when it is none of these. The system is called without the lock: until it has answered, the
-/// block, or the whole chunk, is in nobody's reach.
+/// Frees a block. Returns false if `address` does not belong to this allocator.
+///
+/// System calls run without the lock. Meanwhile the block or chunk is in no free list, so no other
+/// thread can take it.
 fn give_back(address: usize) -> bool {
     let all = blocks();
     if !all.has(address) {
@@ -439,7 +469,7 @@ fn give_back(address: usize) -> bool {
     true
 }
 
-/// Gives the memory of a block back to the system.
+/// Releases a block's memory to the system, dropping the lock during the system calls.
 fn forget<'a>(
     mut all: MutexGuard<'a, Blocks>,
     address: usize,
@@ -465,7 +495,8 @@ fn put_back(mut all: MutexGuard<'_, Blocks>, address: usize, is_cold: bool) {
     }
 }
 
-/// Gives the memory of free blocks back that nobody asked for since the last call, and mends chunks; to be called every now and then.
+/// Releases warm blocks that were unused since the last call and restores huge pages. Call this
+/// periodically.
 pub(crate) fn cool() {
     prefault::cool(&BLOCKS);
     let mut all = blocks();
@@ -486,20 +517,20 @@ pub(crate) fn cool() {
 }
 
 #[expect(unsafe_code, reason = "an allocator hands out raw memory")]
-// SAFETY: a block is handed out once until it is given back, is as long as its class and aligned to `STEP`; everything
-// else is the system allocator's.
+// SAFETY: a block is not allocated again until it is freed, has the size of its class and is
+// aligned to `STEP`. All other requests go to the system allocator.
 unsafe impl GlobalAlloc for BlockAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        // SAFETY: the caller's promises about the layout are passed on.
+        // SAFETY: the caller's guarantees about `layout` are passed on.
         unsafe { System.alloc(layout) }
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         let Some(block) = take_block(layout.size(), layout.align()) else {
-            // SAFETY: the caller's promises about the layout are passed on.
+            // SAFETY: the caller's guarantees about `layout` are passed on.
             return unsafe { System.alloc_zeroed(layout) };
         };
-        // SAFETY: it was just taken, and is as long as its layout.
+        // SAFETY: the block was just allocated and is `layout.size()` bytes long.
         unsafe { block.write_bytes(0, layout.size()) };
         block
     }
@@ -508,19 +539,20 @@ unsafe impl GlobalAlloc for BlockAllocator {
         let is_ours =
             class_of_layout(layout.size(), layout.align()).is_some() && blocks().has(block.addr());
         if !is_ours {
-            // SAFETY: it came from the system's allocator, and the caller's promises are passed on.
+            // SAFETY: the block came from the system allocator, and the caller's guarantees are
+            // passed on.
             return unsafe { System.realloc(block, layout, new_size) };
         }
-        // SAFETY: the caller promises that the new size is one of a layout with this alignment.
+        // SAFETY: the caller guarantees that `new_size` is valid for this alignment.
         let new_layout = unsafe { Layout::from_size_align_unchecked(new_size, layout.align()) };
         let target = take_block(new_size, layout.align()).unwrap_or_else(|| {
-            // SAFETY: the new size is not zero.
+            // SAFETY: `new_size` is not zero.
             unsafe { System.alloc(new_layout) }
         });
         if !target.is_null() {
-            // SAFETY: both are as long as what is copied, and different blocks.
+            // SAFETY: the blocks are distinct, and both are at least as long as the copied range.
             unsafe { target.copy_from_nonoverlapping(block, layout.size().min(new_size)) };
-            // SAFETY: it was taken with this layout, and nobody has it any more.
+            // SAFETY: the block was allocated with this layout and is no longer used.
             unsafe { self.dealloc(block, layout) };
         }
         target
@@ -530,7 +562,8 @@ unsafe impl GlobalAlloc for BlockAllocator {
         if class_of_layout(layout.size(), layout.align()).is_some() && give_back(block.addr()) {
             return;
         }
-        // SAFETY: what is none of the blocks came from the system's allocator, with this layout.
+        // SAFETY: memory that is not one of these blocks came from the system allocator with this
+        // layout.
         unsafe { System.dealloc(block, layout) }
     }
 }
@@ -538,7 +571,7 @@ unsafe impl GlobalAlloc for BlockAllocator {
 #[cfg(target_os = "linux")]
 mod system;
 
-/// Elsewhere all memory is the system allocator's.
+/// Stubs for other platforms, where the system allocator handles everything.
 #[cfg(not(target_os = "linux"))]
 mod system {
     pub(super) fn page_len() -> usize {

@@ -1,4 +1,4 @@
-//! A node in this process: starting it, and stopping it.
+//! Starts and stops an in-process node.
 
 mod builder;
 #[cfg(test)]
@@ -41,29 +41,33 @@ use crate::worker::event_loop::{ListenerProtocol, Worker};
 use crate::worker::listen::{Bound, ListenError, Listener, bind, bind_peer};
 use crate::worker::mailbox::{Mail, Mailbox};
 
-/// How long a request may stand half received, or an answer unread, before its connection is closed.
+/// Time after which a connection with a partial request or an unread reply is closed.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long HTTP connections end with their next answer before a node that leaves its cluster closes those that are left.
+/// How long a departing node closes HTTP connections with their next response, before it closes the
+/// remaining ones.
 const PARTING_TIME: Duration = Duration::from_secs(1);
-/// Between two looks whether any connection is left.
+/// Interval between checks for remaining connections.
 const PARTING_STEP: Duration = Duration::from_millis(10);
 
-/// Where clients are served, with the ports that were really taken.
+/// The bound client addresses, with port 0 resolved to the actual port.
 #[derive(Debug, Default)]
 pub(crate) struct ListenAddresses {
-    /// HTTP.
+    /// The HTTP listeners.
     pub(crate) http: Vec<ListenAddress>,
-    /// RESP, the standalone view.
+    /// The RESP listeners in single-server mode.
     pub(crate) resp: Vec<ListenAddress>,
-    /// RESP, the cluster view.
+    /// The RESP listeners in cluster mode.
     pub(crate) resp_cluster: Vec<ListenAddress>,
 }
 
 /// A running node. It runs until [`Node::leave`], [`Node::stop`] or [`Node::abandon`].
 ///
-/// **Dropping it is [`Node::abandon`]**: what only this node holds is lost. So it is when `?` leaves the function that has it. Keep it for as long as it is to serve, and end it with [`Node::leave`].
+/// **Dropping a node is equivalent to [`Node::abandon`]**: any data that only this node holds is
+/// lost. That includes an early return through `?`. Keep the value alive for as long as the node
+/// should serve, and shut it down with [`Node::leave`].
 ///
-/// [`Node::start`], [`Node::hand_over`] and [`Node::stop`] block until they are done; in async code [`Node::builder`] and [`Node::leave`] are to be preferred.
+/// [`Node::start`], [`Node::hand_over`] and [`Node::stop`] block. In async code, prefer
+/// [`Node::builder`] and [`Node::leave`].
 #[derive(Debug)]
 pub struct Node {
     doors: ListenAddresses,
@@ -71,41 +75,41 @@ pub struct Node {
     workers: Vec<JoinHandle<()>>,
     control: Option<JoinHandle<()>>,
     peer: SocketAddr,
-    /// `None` only while the node starts and ends.
+    /// `None` only during startup and shutdown.
     cluster: Option<Cluster>,
     shared: Arc<Shared>,
     local: Arc<Local>,
 }
 
-/// Why a node did not start. Nothing of it is left running.
+/// An error from starting a node. No part of the node is left running.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum StartError {
-    /// A setting is not valid.
+    /// A setting is invalid.
     Settings(SettingsError),
-    /// The memory cannot be divided as set.
+    /// The memory settings are invalid.
     Memory(ConfigError),
-    /// An address cannot be listened on.
+    /// A client address could not be bound.
     Listen(ListenError),
-    /// The address for other nodes cannot be listened on.
+    /// The peer address could not be bound.
     Peer(ListenError),
-    /// The node did not become a member of a cluster.
+    /// The node could not join or bootstrap a cluster.
     Cluster(ClusterError),
-    /// The password file cannot be read.
+    /// The password file could not be read.
     PasswordFile {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: io::Error,
     },
-    /// The password file's content cannot be used.
+    /// The password file's contents are invalid.
     Passwords {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The parse error.
         source: PasswordsError,
     },
-    /// The system refused a thread, an event queue or random bytes.
+    /// The operating system could not provide a thread, an event queue or random bytes.
     System(io::Error),
 }
 
@@ -131,12 +135,12 @@ impl fmt::Display for StartError {
 impl std::error::Error for StartError {}
 
 impl Node {
-    /// Starts a node with these settings; when it returns, clients are served. That may take a while for one that joins a
-    /// cluster.
+    /// Starts a node and blocks until it serves clients. Joining a cluster can take a while.
     ///
     /// # Errors
     ///
-    /// [`StartError`]: a setting, an address, the cluster or the system stands against it.
+    /// Returns a [`StartError`] if a setting is invalid, an address cannot be bound, joining fails,
+    /// or a system resource is unavailable.
     ///
     /// # Examples
     ///
@@ -144,9 +148,9 @@ impl Node {
     /// use ringhold::Node;
     /// use ringhold::settings::Settings;
     ///
-    /// // Of 8 GiB it takes half, served by four threads, at the ports of `ringhold serve`.
-    /// let settings = Settings { zone: "rack-1".to_owned(), ..Settings::defaults(8 << 30, 4, "example") };
-    /// let node = Node::start(&settings)?;
+    /// // Uses half of 8 GiB, four threads and the default ports of `ringhold serve`.
+    /// let defaults = Settings::defaults(8 << 30, 4, "example");
+    /// let node = Node::start(&Settings { zone: "rack-1".to_owned(), ..defaults })?;
     /// # node.stop();
     /// # Ok::<(), ringhold::StartError>(())
     /// ```
@@ -232,8 +236,12 @@ impl Node {
         Ok(node)
     }
 
-    /// A client in this process, with the same methods as one elsewhere. What it asks about keys is served by this node without a connection, and by others through
-    /// this one; a value that this node has is read in place. It answers until the node stops; the node's memory is given back when its last client is gone too. With [`ClientBuilder::of`](crate::client::ClientBuilder::of) it has other settings.
+    /// Returns an in-process client with the same API as a remote one.
+    ///
+    /// Key requests go to this node without a connection. It reads local values directly and
+    /// forwards other keys to their owners. The client works until the node stops, and the node's
+    /// memory is freed only once its last client is dropped. For custom settings, use
+    /// [`ClientBuilder::of`](crate::client::ClientBuilder::of).
     ///
     /// # Examples
     ///
@@ -261,46 +269,53 @@ impl Node {
         Arc::clone(&self.local)
     }
 
-    /// What this node knows of its cluster.
+    /// Returns this node's current view of its cluster.
     #[must_use]
     pub fn cluster(&self) -> ClusterSnapshot {
         let view = self.shared.board.view().expect("a node that has started is a member");
         ClusterSnapshot::of(&view.map, view.me)
     }
 
-    /// This node's membership of its cluster, to wait for what its operator should know.
+    /// Returns a handle for receiving membership notices, such as warnings for the operator.
     #[must_use]
     pub fn membership(&self) -> Membership {
         Membership::of(&self.shared)
     }
 
-    /// Where other nodes reach this one, with the port that was really taken.
+    /// Returns the bound peer address, with the actual port.
     #[must_use]
     pub fn peer(&self) -> SocketAddr {
         self.peer
     }
 
-    /// Where HTTP is served, with the ports that were really taken.
+    /// Returns the bound HTTP addresses, with the actual ports.
     #[must_use]
     pub fn http(&self) -> &[ListenAddress] {
         &self.doors.http
     }
 
-    /// Where RESP is served, with the ports that were really taken.
+    /// Returns the bound RESP addresses, with the actual ports.
     #[must_use]
     pub fn resp(&self) -> &[ListenAddress] {
         &self.doors.resp
     }
 
-    /// Where RESP is served for clients that know of clusters, with the ports that were really taken.
+    /// Returns the bound addresses for Redis Cluster clients, with the actual ports.
     #[must_use]
     pub fn resp_cluster(&self) -> &[ListenAddress] {
         &self.doors.resp_cluster
     }
 
-    /// Has the other nodes of the cluster take over what this one holds, while it goes on serving; waits until they have what [`Settings::drain`] says, at most for `within`. Whether they have by then; `true` also where there is nobody else, with whom all would be lost. Then nobody new is let in, and
-    /// HTTP connections end with an answer that says so, for a second. To be followed by [`Node::stop`]; the node gets no
-    /// data again before it has started anew.
+    /// Moves this node's data to the other nodes while it keeps serving. Call [`Node::stop`]
+    /// afterward.
+    ///
+    /// Blocks for up to `within`, until the hand-over reaches the state that [`Settings::drain`]
+    /// selects, and returns whether it did. It also returns `true` if there is no other node, in
+    /// which case stopping loses all data.
+    ///
+    /// If other nodes remain, this node then stops accepting connections and, for up to a second,
+    /// closes HTTP connections with their next response. It receives no more data until it is
+    /// restarted.
     pub fn hand_over(&self, within: Duration) -> bool {
         let is_done = cluster::hand_over(&self.shared, within);
         if self.cluster().nodes.iter().any(|node| node.is_alive && !node.is_self) {
@@ -309,15 +324,18 @@ impl Node {
         is_done
     }
 
-    /// Has clients go elsewhere: who has asked nothing within [`PARTING_TIME`] has nothing under way when its connection is
-    /// closed. Nobody new is let in meanwhile: who came last would be sent away before its request is here.
+    /// Moves clients to other nodes. A client that sends nothing within [`PARTING_TIME`] has no
+    /// request in flight when its connection closes.
+    ///
+    /// The listeners close first. Otherwise the newest client could be disconnected before its
+    /// request arrives.
     fn part_with_clients(&self) {
         self.shared.node.process.is_leaving.store(true, Ordering::Relaxed);
         for mailbox in &self.mailboxes {
             mailbox.put(Mail::CloseListeners);
         }
         for _ in 0..PARTING_TIME.as_millis() / PARTING_STEP.as_millis() {
-            // First: who came last may not have been let in yet.
+            // Sleep before checking, since the newest connection may not have been accepted yet.
             std::thread::park_timeout(PARTING_STEP);
             if self.shared.node.connections() == 0 {
                 break;
@@ -325,12 +343,15 @@ impl Node {
         }
     }
 
-    /// Stops: nobody new is let in, requests under way are answered, idle connections are closed. Waits until the last
-    /// connection is closed (what [`Node::client`] gave says from then on that the node has stopped), and tells the other nodes. What only this one holds is lost: see [`Node::hand_over`].
+    /// Stops the node gracefully and blocks until its last connection has closed.
+    ///
+    /// The node stops accepting connections, finishes the requests in flight, closes idle
+    /// connections and notifies the other nodes. Clients from [`Node::client`] return errors from
+    /// then on. Data that only this node holds is lost unless [`Node::hand_over`] ran first.
     ///
     /// # Panics
     ///
-    /// When a worker has panicked before.
+    /// Panics if a worker thread has panicked.
     pub fn stop(mut self) {
         self.drain();
         for worker in self.workers.drain(..) {
@@ -344,13 +365,14 @@ impl Node {
         }
     }
 
-    /// Leaves the cluster without a word: to the other nodes it looks as if this one had crashed, and what only it holds is
-    /// lost. Its clients' connections end as with a [`Node::drain`].
+    /// Leaves the cluster without notifying the other nodes, which see a crash. Data that only this
+    /// node holds is lost. Client connections close as with [`Node::drain`].
     pub fn abandon(mut self) {
         self.cluster = None;
     }
 
-    /// Begins to stop, without waiting. The node stays a member until it is dropped.
+    /// Starts draining client connections and returns immediately. The node remains a cluster
+    /// member until it is dropped.
     pub fn drain(&self) {
         self.shared.node.process.is_draining.store(true, Ordering::Relaxed);
         for mailbox in &self.mailboxes {
@@ -358,14 +380,17 @@ impl Node {
         }
     }
 
-    /// How many connections at [`Node::resp`] it has closed since [`Node::drain`]; all of them once it [is stopped](Node::is_stopped). Their
-    /// clients could not be told beforehand: what one of them sent at that moment, a pipeline at most, is in doubt.
+    /// Returns the number of [`Node::resp`] connections closed since [`Node::drain`]. The count is
+    /// final once the node [is stopped](Node::is_stopped).
+    ///
+    /// These clients cannot be warned in advance, so the commands that each sent at that moment, at
+    /// most one pipeline, are in doubt.
     #[must_use]
     pub fn resp_closed_count(&self) -> u64 {
         self.shared.standalone_closed_count.load(Ordering::Relaxed)
     }
 
-    /// Whether every worker has ended.
+    /// Returns whether all worker threads have exited.
     #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.workers.iter().chain(&self.control).all(JoinHandle::is_finished)
@@ -384,7 +409,7 @@ impl Drop for Node {
     }
 }
 
-/// What the node's sessions share.
+/// Builds the state shared by the node's sessions.
 fn state(
     settings: &Settings,
     (passwords, geometry): (Passwords, Geometry),
@@ -422,7 +447,7 @@ fn state(
     })
 }
 
-/// What the workers share, with empty shards.
+/// Builds the state shared by the workers, with empty shards.
 fn shared(settings: &Settings, node: NodeState) -> Shared {
     let (geometry, seed, budget) = (&node.geometry, node.hash_seed, &node.budget);
     let cells =
@@ -460,13 +485,13 @@ fn read_passwords(path: Option<&Path>) -> Result<Passwords, StartError> {
         .map_err(|source| StartError::Passwords { path: path.to_owned(), source })
 }
 
-/// The Unix sockets among these, as settings name them.
+/// Returns the Unix socket addresses in `bound`, formatted as in the settings.
 fn unix_of(bound: &[Bound]) -> Vec<String> {
     let is_unix = |address: &&ListenAddress| matches!(address, ListenAddress::Unix(_));
     bound.iter().map(|bound| &bound.address).filter(is_unix).map(ToString::to_string).collect()
 }
 
-/// The port of the first address that has one; 0 when none has.
+/// Returns the port of the first TCP address, or 0 if there is none.
 fn port_of(bound: &[Bound]) -> u16 {
     let port = |bound: &Bound| match &bound.address {
         ListenAddress::Tcp(address) => Some(address.port()),
@@ -475,7 +500,7 @@ fn port_of(bound: &[Bound]) -> u16 {
     bound.iter().find_map(port).unwrap_or(0)
 }
 
-/// 40 hexadecimal digits that no other run of a node has.
+/// Generates a random run id of 40 hexadecimal digits.
 fn run_id() -> io::Result<String> {
     let (high, middle, low) = (random_u64()?, random_u64()?, random_u64()?);
     Ok(format!("{high:016x}{middle:016x}{:08x}", low >> 32))

@@ -1,8 +1,8 @@
-//! What `serve` can be told: every setting with its type, its default and where its value came from.
+//! The settings of a node: their types, defaults and validation.
 //!
-//! A value is taken from the command line, else the environment (`RINGHOLD_…`), else the
-//! configuration file, else the default. This module holds the types and the merging; it reads the file
-//! that it is given and nothing else.
+//! `ringhold serve` takes each value from the command line, then the environment (`RINGHOLD_…`),
+//! then the configuration file, then the default. This module reads only the configuration file
+//! that it is given.
 
 mod address;
 mod bytes;
@@ -22,142 +22,161 @@ use ringhold_node::state::Disabled;
 use ringhold_types::limits::{REPLICAS_MAX, VALUE_LEN_CEILING, VALUE_LEN_DEFAULT, ZONE_LEN_MAX};
 use ringhold_types::node::Weight;
 
-/// The least memory that a node works with: below it a shard would hold too few segments.
+/// Minimum memory limit of a node, in bytes. With less, a shard would have too few segments.
 pub const MEMORY_MIN: u64 = 8 * 1024 * 1024;
 
-/// The least bound of the bytes in flight: below it connections would wait for one another all the time.
+/// Minimum limit on buffered request and reply bytes. With less, connections would constantly block
+/// each other.
 pub const IN_FLIGHT_MIN: usize = 1024 * 1024;
 
-/// The effective settings of a node. Where nothing is said they are those of [`Settings::defaults`], which each field names.
+/// The effective settings of a node. The defaults given for each field are those of
+/// [`Settings::defaults`].
 ///
-/// A release may add fields: begin with the defaults, as `Settings { zone, ..Settings::defaults(memory, cores, name) }`.
+/// Future releases may add fields, so start from the defaults:
+/// `Settings { zone, ..Settings::defaults(memory, cores, name) }`.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// The node's name; in every HTTP answer as `Ringhold-Node`. That of the machine, and `-7380`.
+    /// The node's name, sent as `Ringhold-Node` in every HTTP response. Default: the host name
+    /// followed by `-7380`.
     pub node: String,
-    /// Where HTTP is served: `127.0.0.1:7380`.
+    /// HTTP listen addresses. Default: `127.0.0.1:7380`.
     pub http: Vec<ListenAddress>,
-    /// Where RESP is served (the standalone view): `127.0.0.1:7379`.
+    /// RESP listen addresses in single-server mode. Default: `127.0.0.1:7379`.
     pub resp: Vec<ListenAddress>,
-    /// Where RESP is served for clients that know of clusters: they ask the node that has a key (the cluster view): `127.0.0.1:7389`.
+    /// RESP listen addresses for Redis Cluster clients, which route each key to its node. Default:
+    /// `127.0.0.1:7389`.
     pub resp_cluster: Vec<ListenAddress>,
-    /// Where other nodes reach this one, over TCP only: `127.0.0.1:7381`.
+    /// Listen address for other nodes, TCP only. Default: `127.0.0.1:7381`.
     pub peer: ListenAddress,
-    /// What other nodes are told to dial instead, as `HOST:PORT`; `None`: where it listens.
+    /// The `HOST:PORT` that other nodes use to connect to this node. `None` announces the listen
+    /// address.
     pub announce_peer: Option<String>,
-    /// The `--peer` addresses of some nodes of the cluster to join, as `HOST:PORT`; none: a new cluster is founded.
+    /// Peer addresses of nodes to join, as `HOST:PORT`. If empty, the node bootstraps a new
+    /// cluster.
     pub join: Vec<String>,
-    /// What the node does when none of those at `join` has a cluster: it waits.
+    /// The bootstrap policy if no node in `join` has a cluster. Default: wait.
     pub alone: Alone,
-    /// The file with the secret that all nodes of the cluster have; `None`: who reaches `peer` is let in.
+    /// File with the secret shared by all nodes of the cluster. With `None`, anything that can
+    /// reach `peer` may join.
     pub secret_file: Option<PathBuf>,
-    /// Where the node keeps its part of the cluster's log; `None`: in memory.
+    /// Directory for the cluster metadata log. `None` keeps the log in memory.
     pub data_dir: Option<PathBuf>,
-    /// What becomes of a log in `data_dir` that cannot be continued: the node does not start.
+    /// How to handle an unusable log in `data_dir`. Default: refuse to start.
     pub broken_log: BrokenLog,
-    /// The copies of each slot, 1 to 8; `None`: 2, or what the joined cluster has.
+    /// Number of replicas per slot, including the primary, 1 to 8. `None` means 2, or the joined
+    /// cluster's setting.
     pub replicas: Option<u8>,
-    /// Writes are refused while a slot has fewer copies; `None`: 1, or what the joined cluster has.
+    /// Minimum number of in-sync replicas for a slot to accept writes. `None` means 1, or the
+    /// joined cluster's setting.
     pub insync_min: Option<u8>,
-    /// What the node shares its fate with, as a rack or a data centre; empty: nothing known.
+    /// The node's failure domain, such as a rack or a data center. Empty if unspecified.
     pub zone: String,
-    /// The node's part of the data beside others', 0.01 to 100; 1.
+    /// The node's relative share of the data, 0.01 to 100. Default: 1.
     pub weight: f64,
-    /// What the node does for the cluster that it joins.
+    /// The node's role: data node or witness.
     pub duty: Duty,
-    /// Whether the node waits to be added to the cluster that it joins before it holds data.
+    /// Whether the node joins as a standby, which holds no data until it is added.
     pub is_standby: bool,
-    /// What the process may use for entries, in bytes; at least [`MEMORY_MIN`], and half of the machine's.
+    /// Memory limit for entries in bytes, at least [`MEMORY_MIN`]. Default: half of the machine's
+    /// memory.
     pub memory: u64,
-    /// Whether that may change with the cluster's settings.
+    /// Whether the cluster's memory setting may override `memory`.
     pub memory_by: MemoryBy,
-    /// The longest value, in bytes; `None`: 8 MiB, or an eighth of the memory if that is less.
+    /// Maximum value length in bytes. `None` means 8 MiB or one eighth of the memory, whichever is
+    /// less.
     pub value_len_max: Option<usize>,
-    /// The number of worker threads, at least 1; one for each core.
+    /// Number of worker threads, 1 to 1024. Default: one per core.
     pub threads: usize,
-    /// The file with the clients' passwords; `None`: everybody may connect.
+    /// File with the client passwords. `None` disables authentication.
     pub password_file: Option<PathBuf>,
-    /// Listens on addresses beyond this machine although no password is set.
+    /// Whether to allow non-local listen addresses without a password or cluster secret.
     pub is_insecure: bool,
-    /// RESP commands that answer as if they did not exist.
+    /// RESP commands to reject as unknown.
     pub disabled_commands: Vec<String>,
-    /// Names by which clients may address this node in `Host`, beside its addresses.
+    /// Additional host names that clients may send in the HTTP `Host` header.
     pub server_names: Vec<String>,
-    /// The most client connections at a time, 11,000; one more is refused.
+    /// Maximum number of client connections. Further ones are refused. Default: 11,000.
     pub connections_max: usize,
-    /// The bytes of requests and answers that all connections hold together, beyond which reading pauses; at least
-    /// [`IN_FLIGHT_MIN`].
+    /// Limit on the request and reply bytes buffered for all connections, at least
+    /// [`IN_FLIGHT_MIN`]. Reading pauses at the limit.
     pub in_flight_len_max: usize,
-    /// A connection without a request for this long is closed; zero, the default: never.
+    /// Time without a request after which a connection is closed. Default: zero, which disables the
+    /// timeout.
     pub idle_timeout: Duration,
-    /// How long a stop waits for requests under way; 30 s.
+    /// How long a graceful stop waits for requests in flight. Default: 30 s.
     pub drain_timeout: Duration,
-    /// What a stop waits for before that.
+    /// How much of the hand-over a graceful stop waits for.
     pub drain: Drain,
-    /// Whether many connections may be served with one system call.
+    /// Whether to batch socket calls with `io_uring`.
     pub io_uring: IoUring,
 }
 
-/// Who says how much memory entries may take.
+/// The source of a node's memory limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemoryBy {
-    /// This node.
+    /// The node's own [`Settings::memory`].
     Node,
-    /// The cluster, once it has a setting for that, up to twice [`Settings::memory`].
+    /// The cluster's memory setting if it has one, up to twice [`Settings::memory`].
     Cluster,
 }
 
-/// What the other nodes of a cluster have before one leaves.
+/// The condition that a graceful stop waits for before the node leaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drain {
-    /// As many copies as before of everything that it holds.
+    /// Every replica on this node has a replacement on another node.
     Copies,
-    /// A copy of everything, and all slots that it was the primary of: `fast-drain`. Further copies are made once it is gone; what has only one until then is lost if its node dies too.
+    /// Other nodes hold at least one replica of every slot and have taken over all primaries
+    /// (`fast-drain`).
+    ///
+    /// The missing replicas are rebuilt after the node has left. Until then, a slot with a single
+    /// replica is lost if its node fails.
     Primaries,
 }
 
-/// What a node does that finds no cluster where it was told to join, or where its log says.
+/// The bootstrap policy: how a node behaves if it finds no cluster at its `join` addresses or at
+/// the peers in its log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Alone {
-    /// It waits for one, for a while.
+    /// Wait for a cluster, for a limited time.
     Waits,
-    /// It founds one, or joins who does so: `bootstrap`.
+    /// Bootstrap a new cluster, or join another node that does so (`bootstrap`).
     Founds,
-    /// It waits too, unless it is the only voter of the log in its data directory: then it goes on even though other nodes say nothing, and
-    /// may have taken over. For one start: `force-alone`.
+    /// Wait, unless the log in the data directory lists this node as the sole voter. In that case
+    /// start although no peer responds, even though the peers may have taken over. Use for a single
+    /// start only (`force-alone`).
     GoesOn,
 }
 
-/// What becomes of a log in the data directory that is damaged or another cluster's.
+/// How to handle a metadata log that is damaged or belongs to another cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokenLog {
-    /// The node does not start.
+    /// Refuse to start.
     Refused,
-    /// It is set aside, and the node joins its cluster as a new one: `rejoin-empty`.
+    /// Set the log aside and join the cluster as a new node (`rejoin-empty`).
     SetAside,
 }
 
-/// What a node does for its cluster.
+/// A node's role in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Duty {
-    /// It holds data, and may vote.
+    /// The node holds data and may be a voter.
     Data,
-    /// It votes, and holds no data: `witness`.
+    /// The node votes but holds no data (`witness`).
     Witness,
 }
 
-/// Whether a node uses `io_uring`, with which many connections are served with one system call.
+/// Whether a node uses `io_uring` to serve many connections with one system call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IoUring {
-    /// Where the system has it and allows it.
+    /// Use `io_uring` if the kernel supports and allows it.
     Used,
-    /// Each connection has system calls of its own: `io-uring = false`.
+    /// Use separate system calls for each connection (`io-uring = false`).
     Unused,
 }
 
 impl Settings {
-    /// The settings of a node that was told nothing, on a machine with `machine_memory` bytes of memory,
-    /// `cores` cores and the name `host`.
+    /// Returns the default settings for a machine called `host` with `machine_memory` bytes of
+    /// memory and `cores` cores.
     #[must_use]
     pub fn defaults(machine_memory: u64, cores: usize, host: &str) -> Self {
         Self {
@@ -195,18 +214,19 @@ impl Settings {
         }
     }
 
-    /// The longest value, in bytes, whether or not it was set.
+    /// Returns the maximum value length in bytes, applying the default if it is not set.
     #[must_use]
     pub fn value_len_max_effective(&self) -> usize {
         let eighth = usize::try_from(self.memory / 8).unwrap_or(usize::MAX);
         self.value_len_max.unwrap_or_else(|| VALUE_LEN_DEFAULT.min(eighth))
     }
 
-    /// Checks what one setting alone cannot say.
+    /// Validates the settings, including their combinations.
     ///
     /// # Errors
     ///
-    /// [`SettingsError`] with the setting, what is wrong with it and what would be right.
+    /// Returns a [`SettingsError`] that names the first invalid setting and describes the valid
+    /// values.
     pub fn check(&self) -> Result<(), SettingsError> {
         if self.memory < MEMORY_MIN {
             return Err(SettingsError::new(
@@ -367,12 +387,12 @@ impl Settings {
     }
 }
 
-/// A setting that cannot be: which one, and what would be right.
+/// An invalid setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SettingsError {
-    /// The setting's name, as on the command line without its dashes.
+    /// The setting's flag name, without the leading dashes.
     pub setting: &'static str,
-    /// What is wrong and what is valid.
+    /// A description of the problem and of the valid values.
     pub reason: String,
 }
 

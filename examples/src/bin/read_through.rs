@@ -1,4 +1,5 @@
-//! Reads a database through the cache: `cargo run --manifest-path examples/Cargo.toml --bin read_through`.
+//! Uses the cache as a read-through layer for a database:
+//! `cargo run --manifest-path examples/Cargo.toml --bin read_through`.
 
 use std::error::Error;
 use std::sync::{Arc, Mutex};
@@ -15,7 +16,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
          INSERT OR REPLACE INTO users VALUES (1, 'Ada'), (2, 'Grace');",
     )?;
     let database = Arc::new(Mutex::new(database));
-    let node = Node::builder("read-through").start().await?; // or a client of a cluster: `Client::connect`
+    let node = Node::builder("read-through").start().await?; // or `Client::connect` for a remote cluster
     let client = node.client();
 
     for id in [1, 2, 1, 2, 1] {

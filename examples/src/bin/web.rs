@@ -1,4 +1,5 @@
-//! A web service with a slow page, which is made once for everybody: `cargo run --manifest-path examples/Cargo.toml --bin web`.
+//! A web service that renders a slow page once for all requests:
+//! `cargo run --manifest-path examples/Cargo.toml --bin web`.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -12,7 +13,8 @@ use ringhold::{Client, Node};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn Error>> {
-    // With `.join(["10.0.0.1:7381"])` and an address for others all processes of the service share one cache.
+    // To share one cache among all processes of the service, set a peer address and add
+    // `.join(["10.0.0.1:7381"])`.
     let node = Node::builder("web").start().await?;
     let app = Router::new().route("/{name}", get(page)).with_state(node.client());
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
@@ -21,7 +23,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// A page that takes a second to make. For a minute it is fresh; then who asks gets the old one at once, while the next is made.
+/// Serves a page that takes a second to render. The page is fresh for a minute. After that,
+/// requests get the stale page immediately while a new one is rendered.
 async fn page(State(client): State<Client>, Path(name): Path<String>) -> Result<Vec<u8>, (StatusCode, String)> {
     let key = format!("page:{name}");
     let make = || async move {

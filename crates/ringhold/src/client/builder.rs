@@ -1,4 +1,4 @@
-//! A client's settings, and its first contact.
+//! Client settings and the initial connection.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,31 +22,36 @@ use crate::node::Node;
 use crate::random::random_u64;
 use crate::settings::ListenAddress;
 
-/// How long a request may take when nothing is said: longer than a failover, and than a node's `ack_timeout`.
+/// Default request timeout. It exceeds both a failover and a node's `ack_timeout`.
 const TIMEOUT: Duration = Duration::from_secs(6);
-/// How long a read waits for one node.
+/// Default delay before a read is also sent to a second node.
 const HEDGE_AFTER: Duration = Duration::from_millis(500);
 
-/// What a [`Client`] asks nodes for keys in. Both do the same; the errors are the same too.
+/// The protocol that a [`Client`] uses for key operations. Results and errors are the same with
+/// either.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Transport {
     /// HTTP/1.1.
     #[default]
     Http,
-    /// RESP, the protocol of Redis: it takes less processor time on both sides. Keys of the default namespace are read and written at the addresses that the nodes have for it (`--resp`). What it has no words for
-    /// goes over HTTP, which has to be open too: the map of the cluster, other namespaces, lists of keys, events, what was changed for values that are kept, and the leases of [`Client::get_or_load`].
+    /// RESP, the Redis protocol, which uses less CPU time on both client and server.
+    ///
+    /// Keys in the default namespace are read and written through the nodes' `--resp` addresses.
+    /// The HTTP addresses must also be reachable, because everything else uses HTTP: the cluster
+    /// map, other namespaces, key listing, events, near cache invalidations and the fill leases of
+    /// [`Client::get_or_load`].
     Resp,
 }
 
-/// How nodes are spoken to.
+/// The password and protocol used to connect to nodes.
 #[derive(Clone, Default)]
 pub(super) struct Access {
     pub(super) password: Option<String>,
     pub(super) transport: Transport,
 }
 
-/// Settings of a [`Client`].
+/// A builder for a [`Client`] with custom settings.
 #[derive(Clone)]
 pub struct ClientBuilder {
     pub(super) access: Access,
@@ -86,14 +91,15 @@ impl ClientBuilder {
         }
     }
 
-    /// Sends this password: the one in the nodes' `--password-file`.
+    /// Sets the password, which must match an entry in the nodes' `--password-file`.
     #[must_use]
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.access.password = Some(password.into());
         self
     }
 
-    /// Asks for keys in this protocol; HTTP if nothing is said. A client of a node in its own process has no connection, and needs none.
+    /// Sets the protocol for key operations. The default is HTTP. A client of an in-process node
+    /// uses no connection and ignores this setting.
     ///
     /// ```no_run
     /// # async fn example() -> Result<(), ringhold::ClientError> {
@@ -110,34 +116,49 @@ impl ClientBuilder {
         self
     }
 
-    /// Waits so long for a result, all attempts together; 6 s if nothing is said. A failover takes less than a second. [`Transport::Resp`] asks twice for an empty value, for so long each time.
+    /// Sets the timeout of a request, over all attempts. The default is 6 s, while a failover takes
+    /// less than a second.
+    ///
+    /// With [`Transport::Resp`], reading an empty value takes two requests, each with this timeout.
     #[must_use]
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// Sends a read to another node too when the first has not answered after this time; the first answer counts. 500 ms if nothing is said: only
-    /// for a node that hangs. A little more than the usual p99 makes rare slow answers rarer, for a few reads more.
+    /// Sets the delay after which a pending read is also sent to another node. The first response
+    /// wins.
+    ///
+    /// The default of 500 ms only protects against a hung node. A delay slightly above the usual
+    /// p99 latency reduces tail latency at the cost of a few extra reads.
     #[must_use]
     pub const fn hedge_after(mut self, hedge_after: Duration) -> Self {
         self.hedge_after = hedge_after;
         self
     }
 
-    /// Keeps the values of keys of the default namespace that begin with `prefix` in this process, so that [`Client::get`] needs no request for what it has read before. Such a read may tell a value that was
-    /// overwritten or deleted, but never longer ago than `max_staleness`, whatever becomes of nodes and connections; what this client writes itself it reads at once. [`Client::get_as`] and [`Coded::get`](super::Coded::get) use them too; all other methods ask. Can be said for several prefixes, of which the first
-    /// that fits counts; an empty one is for all keys.
+    /// Enables the near cache for keys that start with `prefix`, in any namespace.
     ///
-    /// While values are read, each node is asked a few times within `max_staleness` what was changed, and a value is kept until then. Below 30 ms nobody is asked, nor by a client of a node in its own process:
-    /// there a value is used for `max_staleness` after it was read.
+    /// The near cache keeps values in this process, so that a repeated [`Client::get`] needs no
+    /// request. Such a read may return a value that has been overwritten or deleted, but never more
+    /// than `max_staleness` ago, even if nodes or connections fail. The client sees its own writes
+    /// immediately. [`Client::get_as`] and [`Coded::get`](super::Coded::get) also use the near
+    /// cache. All other methods send a request.
+    ///
+    /// Call this once per prefix. The first matching prefix applies, and an empty prefix matches
+    /// every key.
+    ///
+    /// While the near cache is in use, the client polls each node for changed keys a few times per
+    /// `max_staleness` and keeps a value until it changes. There is no polling if `max_staleness`
+    /// is below 30 ms or the node is in this process. A value is then used for `max_staleness`
+    /// after it was read.
     #[must_use]
     pub fn near(mut self, prefix: impl AsRef<[u8]>, max_staleness: Duration) -> Self {
         self.near.push(Rule { path: None, prefix: prefix.as_ref().into(), max_staleness });
         self
     }
 
-    /// As [`near`](Self::near), for all keys of a namespace.
+    /// Enables the near cache for all keys of the namespace `name`. See [`near`](Self::near).
     #[must_use]
     pub fn near_namespace(mut self, name: &str, max_staleness: Duration) -> Self {
         self.near.push(Rule {
@@ -148,18 +169,18 @@ impl ClientBuilder {
         self
     }
 
-    /// Lets the values that are kept take so many bytes; 16 MiB if nothing is said.
+    /// Sets the capacity of the near cache in bytes. The default is 16 MiB.
     #[must_use]
     pub const fn near_bytes(mut self, bytes: u64) -> Self {
         self.near_bytes = bytes;
         self
     }
 
-    /// Connects: see [`Client::connect`].
+    /// Connects to a cluster with these settings. See [`Client::connect`].
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Client::connect`].
     pub async fn connect(
         self,
         nodes: impl IntoIterator<Item = impl Into<String>>,
@@ -180,15 +201,15 @@ impl ClientBuilder {
                     if routes.links.iter().any(|link| link.is_up(&read)) {
                         return Ok(self.client(seeds, routes));
                     }
-                    // No node speaks what keys are to be asked for in.
+                    // No node is reachable over the selected transport.
                     return Err(routes.unreachable(&read, |_| None));
                 }
-                // What is wrong with the password is wrong everywhere.
+                // A wrong password would be rejected by every node, so do not retry.
                 Err(Some(ClientError::Refused(refusal))) if refusal.status == 401 => {
                     return Err(ClientError::Refused(refusal));
                 }
                 Err(Some(error @ ClientError::Incompatible { .. })) => return Err(error),
-                // Who was started a moment ago has no map yet.
+                // A node that has just started has no map yet.
                 Err(Some(_)) if begun.elapsed() < PATIENCE || !has_waited => {
                     has_waited = true;
                     sleep(PAUSE).await;
@@ -198,11 +219,12 @@ impl ClientBuilder {
         }
     }
 
-    /// Asks one node after the other for its map. `tried` gets those that did not tell it.
+    /// Requests the map from each seed in turn. Appends the seeds that fail to `tried`.
     ///
     /// # Errors
     ///
-    /// What is to be known of why no node did: that a password is needed, or else that a node may do so soon, or else that one is of another release.
+    /// Returns the most informative failure, if any. In order of priority: a password is required,
+    /// a node is not ready yet, a node runs an incompatible version.
     async fn ask_for_map(
         &self,
         seeds: &[Arc<Link>],
@@ -231,7 +253,10 @@ impl ClientBuilder {
         Err(telling)
     }
 
-    /// A client of a node in this process: see [`Node::client`]. The password is needed for what is about no key: the cluster, lists of keys.
+    /// Creates a client for an in-process node. See [`Node::client`].
+    ///
+    /// If the node has passwords, set one for requests without a key, such as cluster status and
+    /// key listing.
     #[must_use]
     pub fn of(self, node: &Node) -> Client {
         let http = node.http().iter().find(|address| matches!(address, ListenAddress::Tcp(_)));
@@ -241,7 +266,7 @@ impl ClientBuilder {
         self.client_of_one(link)
     }
 
-    /// A client of a node that may not be there yet.
+    /// Creates a client for one node without connecting, so the node may still be down.
     pub(super) fn connect_later(self, node: &str) -> Result<Client, ClientError> {
         let unfit = |tried| ClientError::Unreachable { tried: vec![tried] };
         let link = self.link(node).map_err(unfit)?;
@@ -286,7 +311,7 @@ impl ClientBuilder {
             spread: Spread::new(random_u64().unwrap_or_default()),
         });
         if is_remote {
-            // A node in this process knows itself where keys are.
+            // An in-process node routes requests itself, so only a remote client follows the map.
             tokio::spawn(follow(Arc::downgrade(&inner)));
             ask_all(&inner);
         }
@@ -294,7 +319,7 @@ impl ClientBuilder {
     }
 }
 
-/// How much an error of one node tells of why no node can be asked; 0: it is a reason among others.
+/// Ranks how well one node's error explains a failed connection. 0 means no better than any other.
 const fn telling_of(error: &ClientError) -> u8 {
     match error {
         ClientError::Refused(Problem { status: 401, .. }) => 3,

@@ -1,4 +1,4 @@
-//! What a client sees and changes of a cluster.
+//! Cluster status and administration from a client.
 
 use std::time::Duration;
 
@@ -12,98 +12,99 @@ use super::http::ESCAPED;
 use super::request::{Request, Words};
 use super::{Client, ClientError, refused};
 
-/// Between two looks at an operation.
+/// Interval between polls of an operation.
 const STEP: Duration = Duration::from_millis(100);
 const JSON: &str = "content-type: application/json\r\n";
 
-/// A cluster, as one of its nodes knows it.
+/// The state of a cluster, as seen by one of its nodes.
 #[derive(Clone, Debug, Deserialize)]
 #[non_exhaustive]
 pub struct ClusterStatus {
-    /// The index of the map; it grows with every change.
+    /// The map index, which increases with every change.
     pub index: u64,
-    /// The nodes, in the order in which they first came.
+    /// The nodes, in the order in which they first joined.
     pub nodes: Vec<NodeStatus>,
-    /// The slots that are served, of 16,384.
+    /// Number of slots being served, out of 16,384.
     pub served: usize,
-    /// Those with as many copies as they are to have.
+    /// Number of slots that have their configured number of replicas.
     pub replicated: usize,
 }
 
-/// A node of a cluster.
+/// The state of one node in a cluster.
 #[derive(Clone, Debug, Deserialize)]
 #[non_exhaustive]
 pub struct NodeStatus {
-    /// Its name.
+    /// The node's name.
     pub name: String,
-    /// Whether it is not declared dead.
+    /// Whether the node is alive, meaning that it has not been declared dead.
     #[serde(rename = "alive")]
     pub is_alive: bool,
-    /// `active`, `standby`, `draining`, `witness` or `removed`.
+    /// The node's state: `active`, `standby`, `draining`, `witness` or `removed`.
     pub state: String,
-    /// Its share of the slots, beside others.
+    /// The node's relative share of the slots.
     pub weight: f64,
-    /// Where other nodes reach it.
+    /// The node's addresses for other nodes.
     pub peer: Vec<String>,
-    /// Where clients reach it over HTTP.
+    /// The node's HTTP addresses.
     pub http: Vec<String>,
-    /// The slots that it decides about.
+    /// Number of slots for which the node is the primary.
     pub primaries: usize,
-    /// The slots of which it has a copy.
+    /// Number of slot replicas that the node holds, including primaries.
     pub copies: usize,
 }
 
-/// How far a change of the cluster, or a deletion of many keys, has come.
+/// The progress of a cluster change or a bulk deletion.
 #[derive(Clone, Debug, Deserialize)]
 #[non_exhaustive]
 pub struct Progress {
-    /// The operation's name.
+    /// The operation's id.
     pub id: String,
-    /// `running`, `done` or `cancelled`.
+    /// The operation's state: `running`, `done` or `cancelled`.
     pub state: String,
-    /// The slots that are where they are to be.
+    /// Number of slots completed.
     pub slots_done: u64,
-    /// All that it moves.
+    /// Total number of slots to process.
     pub slots_total: u64,
-    /// The keys that were deleted, if it deletes keys.
+    /// Number of keys deleted, for a bulk deletion.
     pub deleted: Option<u64>,
-    /// The bytes that have moved, as far as that is known.
+    /// Number of bytes moved, if known.
     pub bytes_done: Option<u64>,
-    /// The bytes that are to move, as far as that is known.
+    /// Total number of bytes to move, if known.
     pub bytes_total: Option<u64>,
 }
 
-/// What becomes of a node's data when it is removed.
+/// How to handle a node's data when removing the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Removal {
-    /// Other nodes take it over first, while it is served.
+    /// Move the data to other nodes first, while it continues to be served.
     Drain,
-    /// The node is gone and will not return: what others have copies of is copied again.
+    /// Treat the node as permanently dead, and rebuild its replicas from the surviving ones.
     Dead,
 }
 
-/// A change of the cluster, or a deletion of many keys, that goes on by itself, watched or not.
+/// A handle to a cluster change or a bulk deletion. The operation continues if the handle is
+/// dropped.
 #[derive(Clone, Debug)]
 pub struct Operation {
     client: Client,
-    /// Addresses of the node that it removes: another one has to tell how it ended.
+    /// Addresses of the node being removed. Progress must be polled from another node.
     avoid: Vec<String>,
     progress: Progress,
 }
 
 impl Operation {
-    /// How far it had come when that was asked last.
+    /// Returns the most recently fetched progress, without sending a request.
     #[must_use]
     pub const fn progress(&self) -> &Progress {
         &self.progress
     }
 
-    /// Asks how far it has come.
+    /// Fetches the current progress.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: the operation goes on all the same.
+    /// Returns a [`ClientError`] if the request fails. The operation itself is not affected.
     pub async fn update(&mut self) -> Result<&Progress, ClientError> {
         let id = percent_encode(self.progress.id.as_bytes(), ESCAPED);
         let path = format!("/v1/cluster/operations/{id}");
@@ -115,11 +116,12 @@ impl Operation {
         Ok(&self.progress)
     }
 
-    /// Waits until it is done or cancelled; the state tells which. It asks ten times a second.
+    /// Waits until the operation is done or canceled, polling ten times per second. Check
+    /// [`Progress::state`] for the result.
     ///
     /// # Errors
     ///
-    /// As [`Operation::update`]: nobody can tell now. A clone made before can be asked again.
+    /// See [`Operation::update`]. To resume waiting after an error, clone the handle first.
     pub async fn end(mut self) -> Result<Progress, ClientError> {
         while self.progress.state == "running" {
             sleep(STEP).await;
@@ -130,17 +132,20 @@ impl Operation {
 }
 
 impl Client {
-    /// The cluster, as one of its nodes knows it.
+    /// Returns the state of the cluster, as seen by one of its nodes.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; never [`ClientError::Unknown`].
+    /// Returns any [`ClientError`] except [`ClientError::Unknown`].
     pub async fn cluster(&self) -> Result<ClusterStatus, ClientError> {
         self.ask_json(&Request::read("/v1/cluster?slots=false", "")).await
     }
 
-    /// Takes a node into the cluster that runs as a standby one: `ringhold serve --standby --join …`, or [`NodeBuilder::with`](crate::NodeBuilder::with) `is_standby` in a program. `peer` is its address for other nodes,
-    /// as `HOST:PORT`. It gets its share of the data, and nothing else moves.
+    /// Adds a running standby node to the cluster. `peer` is its peer address, as `HOST:PORT`.
+    ///
+    /// Start the node with `ringhold serve --standby --join …`, or by setting `is_standby` through
+    /// [`NodeBuilder::with`](crate::NodeBuilder::with). The node receives its share of the data,
+    /// and no other data moves.
     ///
     /// ```no_run
     /// # async fn example(client: ringhold::Client) -> Result<(), ringhold::ClientError> {
@@ -155,18 +160,21 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`]: no such node runs. [`ClientError::Unknown`]: it may be taken in.
+    /// - [`ClientError::Refused`] if no such node is running.
+    /// - [`ClientError::Unknown`] if the change may or may not have started.
     pub async fn add_node(&self, peer: &str) -> Result<Operation, ClientError> {
         let body = json!({ "peer": peer }).to_string();
         let words = Words { fields: JSON, body: Some(body.as_bytes()), ..Words::of("POST") };
         self.operate(&Request::write("/v1/cluster/nodes", words)).await
     }
 
-    /// Removes a node, by its name.
+    /// Removes the node called `name` from the cluster.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`]: there is no such node, or it has the only copy of something. [`ClientError::Unknown`]: it may be removed.
+    /// - [`ClientError::Refused`] if there is no such node, or it holds the only replica of some
+    ///   slots.
+    /// - [`ClientError::Unknown`] if the removal may or may not have started.
     pub async fn remove_node(&self, name: &str, how: Removal) -> Result<Operation, ClientError> {
         let mode = match how {
             Removal::Drain => "drain",
@@ -186,7 +194,7 @@ impl Client {
     }
 
     async fn ask_json<T: DeserializeOwned>(&self, request: &Request<'_>) -> Result<T, ClientError> {
-        // The cluster may take some seconds to decide.
+        // The cluster may take several seconds to commit a change.
         let answer = self.inner.exchange(&Request { is_held: true, ..*request }).await?;
         if !matches!(answer.status, 200 | 202) {
             return Err(refused(&answer));

@@ -1,4 +1,4 @@
-//! Typed values: whatever serde can write, as JSON or as another [`Codec`] has it.
+//! Typed values, serialized with serde as JSON or by a custom [`Codec`].
 
 use std::borrow::Cow;
 use std::fmt;
@@ -9,16 +9,16 @@ use serde::de::DeserializeOwned;
 
 use super::{Client, ClientError, Set};
 
-/// How typed values become bytes and back.
+/// A serialization format for typed values.
 ///
 /// ```
 /// use ringhold::client::{Codec, Json};
 /// use serde::{Serialize, de::DeserializeOwned};
 ///
-/// /// JSON behind the number of its format: what another release of the program has stored is not misread.
-/// enum Second {}
+/// /// JSON with a version prefix, so that values from another release are not misread.
+/// enum JsonV2 {}
 ///
-/// impl Codec for Second {
+/// impl Codec for JsonV2 {
 ///     type Error = String;
 ///
 ///     fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, String> {
@@ -27,38 +27,38 @@ use super::{Client, ClientError, Set};
 ///     }
 ///
 ///     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-///         let json = bytes.strip_prefix(b"2:").ok_or("it is of another format")?;
+///         let json = bytes.strip_prefix(b"2:").ok_or("unsupported format version")?;
 ///         Json::decode(json).map_err(|error| error.to_string())
 ///     }
 /// }
 ///
 /// # async fn example(client: &ringhold::Client) -> Result<(), ringhold::ClientError> {
-/// client.coded::<Second>().set("user:1", &("Ada", 36)).await?;
-/// let user: Option<(String, u8)> = client.coded::<Second>().get("user:1").await?;
+/// client.coded::<JsonV2>().set("user:1", &("Ada", 36)).await?;
+/// let user: Option<(String, u8)> = client.coded::<JsonV2>().get("user:1").await?;
 /// # drop(user);
 /// # Ok(())
 /// # }
 /// ```
 pub trait Codec {
-    /// Why a value cannot be written, or bytes are no such value.
+    /// The error type for encoding and decoding.
     type Error: fmt::Display;
 
-    /// Writes a value.
+    /// Serializes a value.
     ///
     /// # Errors
     ///
-    /// It cannot be written.
+    /// Fails if the format cannot represent the value.
     fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, Self::Error>;
 
-    /// Reads a value.
+    /// Deserializes a value.
     ///
     /// # Errors
     ///
-    /// These bytes are none of this type.
+    /// Fails if `bytes` is not a valid encoding of a `T`.
     fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Self::Error>;
 }
 
-/// JSON (RFC 8259), which [`Client::get_as`] and [`Client::set_as`] speak.
+/// The JSON codec (RFC 8259), used by [`Client::get_as`] and [`Client::set_as`].
 #[derive(Debug)]
 pub enum Json {}
 
@@ -74,7 +74,7 @@ impl Codec for Json {
     }
 }
 
-/// A client's keys with values that a [`Codec`] writes. See [`Client::coded`].
+/// A view of a client that reads and writes typed values with a [`Codec`]. See [`Client::coded`].
 pub struct Coded<'a, C> {
     client: &'a Client,
     codec: PhantomData<fn(C)>,
@@ -87,11 +87,12 @@ impl<C> fmt::Debug for Coded<'_, C> {
 }
 
 impl<'a, C: Codec> Coded<'a, C> {
-    /// Reads a value.
+    /// Reads and decodes the value of `key`. Returns `None` if the key is missing.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Value`]: it is not of this type; else as [`Client::get`].
+    /// Returns [`ClientError::Value`] if the value cannot be decoded as a `T`. For other errors,
+    /// see [`Client::get`].
     pub async fn get<T: DeserializeOwned>(
         &self,
         key: impl AsRef<[u8]>,
@@ -100,11 +101,12 @@ impl<'a, C: Codec> Coded<'a, C> {
         C::decode(&value).map(Some).map_err(|error| wrong(&error))
     }
 
-    /// Stores a value: see [`Client::set`].
+    /// Encodes a value and stores it when awaited. See [`Client::set`].
     ///
     /// # Errors
     ///
-    /// [`ClientError::Value`]: it cannot be written; else as [`Client::set`].
+    /// Returns [`ClientError::Value`] if the value cannot be encoded. For other errors, see
+    /// [`Client::set`].
     pub fn set(
         &self,
         key: &'a (impl AsRef<[u8]> + ?Sized),
@@ -120,17 +122,19 @@ fn wrong(error: &impl fmt::Display) -> ClientError {
 }
 
 impl Client {
-    /// The same keys, with typed values as `C` writes them.
+    /// Returns a view of this client that reads and writes typed values with the codec `C`.
     #[must_use]
     pub const fn coded<C: Codec>(&self) -> Coded<'_, C> {
         Coded { client: self, codec: PhantomData }
     }
 
-    /// Reads a value that was stored with [`Client::set_as`]: JSON. [`Client::coded`] has others.
+    /// Reads a JSON value, such as one stored by [`Client::set_as`]. Use [`Client::coded`] for
+    /// other formats.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Value`]: it is not of this type; else as [`Client::get`].
+    /// Returns [`ClientError::Value`] if the value cannot be decoded as a `T`. For other errors,
+    /// see [`Client::get`].
     pub async fn get_as<T: DeserializeOwned>(
         &self,
         key: impl AsRef<[u8]>,
@@ -138,11 +142,12 @@ impl Client {
         self.coded::<Json>().get(key).await
     }
 
-    /// Stores a value as JSON: see [`Client::set`].
+    /// Encodes a value as JSON and stores it when awaited. See [`Client::set`].
     ///
     /// # Errors
     ///
-    /// [`ClientError::Value`]: JSON cannot say it; else as [`Client::set`].
+    /// Returns [`ClientError::Value`] if JSON cannot represent the value. For other errors, see
+    /// [`Client::set`].
     pub fn set_as<'a>(
         &'a self,
         key: &'a (impl AsRef<[u8]> + ?Sized),

@@ -1,13 +1,17 @@
-//! A connection to a node, which many requests share.
+//! A pipelined connection to a node, shared by many requests.
 //!
-//! Requests are sent without waiting for the answers to those before (pipelining: RFC 9112, 9.3.2), and answered in their order. Callers append
-//! theirs to one buffer, which the connection's task hands to the kernel whole: many small requests take one system call. Who stops waiting leaves a place
-//! behind; its answer is read and dropped, so that it is never taken for another's.
+//! Requests are sent without waiting for earlier responses, and responses arrive in request order
+//! (RFC 9112, 9.3.2). Callers append their requests to one buffer, which the connection's task
+//! writes as a whole, so many small requests cost one system call. A canceled request keeps its
+//! place in the queue. Its response is read and discarded, so it is never matched to another
+//! request.
 //!
-//! It speaks HTTP or RESP: [`Language`] writes requests, and an [`Ear`] reads the answers.
+//! The connection uses HTTP or RESP: [`Language`] encodes requests and [`ResponseDecoder`] decodes
+//! responses.
 //!
-//! When a connection ends, each request that waits is told whether the node can have looked at it: not if none of its bytes was sent, and not if an answer before it said
-//! that it was the last one (RFC 9112, 9.6).
+//! When the connection closes, each pending request learns whether the node may have processed it.
+//! The node cannot have done so if none of the request's bytes were sent, or if an earlier response
+//! announced the close (RFC 9112, 9.6).
 
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};
@@ -26,27 +30,28 @@ use super::request::{Kind, Request};
 use super::response::Answer;
 use super::{http, resp};
 
-/// How long a connection may take to come about.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// So many bytes that are not sent yet count as one more request that waits.
+/// For backpressure, each block of this many unsent bytes counts as one more pending request.
 const REQUEST_LEN: usize = 8 * 1024;
-/// A connection that is silent for so many beats though something is asked of it is given up.
+/// Number of timer ticks without I/O progress, while requests are pending, after which the
+/// connection is closed.
 const SILENT_BEATS: u32 = 360;
-/// How much is read at once, in bytes.
+/// Initial size of the read buffer, in bytes.
 const INPUT_LEN: usize = HEAD_LEN_MAX + 1;
-/// The longest body: a value of the most that a node can be set to, and what a list adds.
+/// Maximum response body length in bytes: the largest configurable value plus overhead.
 pub(super) const BODY_LEN_MAX: usize = 513 * 1024 * 1024;
-/// The most that is kept of an answer which is not whole, in bytes: the longest value and what stands around it.
+/// Maximum size of the read buffer, in bytes: the largest body plus its framing.
 const INPUT_LEN_MAX: usize = BODY_LEN_MAX + INPUT_LEN;
-/// A buffer that has grown beyond this is given back once it is empty, in bytes.
+/// Maximum capacity that an empty buffer retains, in bytes.
 const KEPT_LEN_MAX: usize = 1024 * 1024;
 
-/// What a node is spoken to in.
+/// The protocol of a connection, with its per-connection data.
 #[derive(Debug)]
 pub(super) enum Language {
-    /// With these lines in every request.
+    /// HTTP, with the header lines to include in every request.
     Http { fields: Vec<u8> },
-    /// With these commands before all others: one, or none.
+    /// RESP, with an optional command to send first.
     Resp { greeting: Vec<u8> },
 }
 
@@ -59,72 +64,75 @@ impl Language {
     }
 }
 
-/// Reads a connection's answers.
+/// The response decoder for a connection's protocol.
 #[derive(Debug)]
 enum ResponseDecoder {
     Http(http::HttpDecoder),
     Resp(Box<resp::RespDecoder>),
 }
 
-/// An answer that has come whole.
+/// A complete, decoded response.
 #[derive(Debug)]
 pub(super) struct Said {
     pub(super) answer: Answer,
-    /// Whether the node looks at no other request of the connection.
+    /// Whether the node processes no further requests on this connection.
     pub(super) is_last: bool,
 }
 
-/// Why there is no answer.
+/// The reason why a request got no response.
 #[derive(Clone, Debug)]
 pub(super) enum Broken {
-    /// The node has not looked at the request.
+    /// The node definitely did not process the request.
     NotAsked(Arc<str>),
-    /// It may have.
+    /// The node may have processed the request.
     Silence(Arc<str>),
 }
 
-/// Who waits for an answer.
+/// A request that awaits its response.
 #[derive(Debug)]
 struct Waiter {
     reply: Answers,
-    /// So many beats until it is told that the answer is late; 0: it was.
+    /// Timer ticks until the caller is notified that the response is late. 0 once it has been
+    /// notified.
     patience: u32,
     kind: Kind,
-    /// How many bytes were to be sent before the request.
+    /// Offset of the request's first byte in the connection's output stream.
     start: u64,
 }
 
-/// What callers and the connection's task share.
+/// State shared between the callers and the connection's task.
 #[derive(Debug, Default)]
 struct State {
-    /// Requests that the task has not taken yet.
+    /// Encoded requests that the task has not picked up yet.
     out: Vec<u8>,
     waiting: VecDeque<Waiter>,
-    /// The bytes of all requests so far.
+    /// Total length of all requests so far, in bytes.
     appended: u64,
-    /// Requests that the task has taken and that are not answered, and their bytes that the kernel has not.
+    /// Number of pending requests that the task has picked up, and the number of their bytes not
+    /// yet written to the socket.
     taken: usize,
     untaken: usize,
-    /// Of the task, while it sleeps.
+    /// The task's waker, while the task is idle.
     waker: Option<Waker>,
-    /// Nobody will ask anything more.
+    /// Whether the handle was dropped, so that no more requests will arrive.
     is_left: bool,
-    /// Why it takes no request; it may come about anew after that.
+    /// The reason why the connection is closed, or `None` if it is open. It can be reopened.
     ended: Option<Arc<str>>,
-    /// How often it has come about.
+    /// Number of times that the connection has been opened.
     life: u64,
 }
 
-/// Why a connection takes no request.
+/// The reason why a connection rejected a request.
 #[derive(Debug)]
 pub(super) enum NotSent {
-    /// It takes none any more.
+    /// The connection is closed.
     Ended(Arc<str>),
-    /// So many wait for it already.
+    /// Too many requests are already pending.
     Busy,
 }
 
-/// A connection, which has to be opened first, and may be again once it has ended. It ends when this is dropped, and nobody waits any longer.
+/// A handle to a connection. It starts closed and can be reopened after each close. Dropping the
+/// handle closes the connection once no caller is waiting.
 #[derive(Debug)]
 pub(super) struct Pipe {
     state: Arc<Mutex<State>>,
@@ -132,13 +140,15 @@ pub(super) struct Pipe {
 }
 
 impl Pipe {
-    /// One that is not open. While somebody waits for an answer, each beat, of two to the power of `beat_log2` nanoseconds, it is looked at who waits in vain.
+    /// Creates a closed connection. While requests are pending, its timer ticks every `2^beat_log2`
+    /// nanoseconds to detect late responses.
     pub(super) fn new(beat_log2: u32) -> Self {
         let state = State { ended: Some("it is not open".into()), ..State::default() };
         Self { state: Arc::new(Mutex::new(state)), beat_log2 }
     }
 
-    /// Connects to `authority`, `HOST:PORT`, in a task of its own, to speak `language`, unless it is open. `told` hears whether the node could be reached.
+    /// Spawns a task that connects to `authority` (`HOST:PORT`), unless the connection is already
+    /// open. Calls `told` with the result of the attempt.
     pub(super) fn open(
         &self,
         (authority, language): (&Arc<str>, &Language),
@@ -181,11 +191,14 @@ impl Pipe {
         });
     }
 
-    /// Has a request sent in the language that it was opened for. Who waits is told when its answer has not come within `patience`, to a few beats; with `waiting_max` requests under way it is not taken.
+    /// Queues a request. `language` must be the protocol that the connection was opened with.
+    ///
+    /// The caller is notified if no response arrives within `patience`, accurate to a few ticks.
     ///
     /// # Errors
     ///
-    /// [`NotSent`]: the connection has ended, or so many requests wait already.
+    /// Returns [`NotSent`] if the connection is closed or `waiting_max` requests are already
+    /// pending.
     pub(super) fn ask(
         &self,
         request: &Request<'_>,
@@ -230,14 +243,15 @@ impl Drop for Pipe {
     }
 }
 
-/// The task's hold on its connection.
+/// The task's handle to the shared state, valid for one opening of the connection.
 struct Shared {
     state: Arc<Mutex<State>>,
     life: u64,
 }
 
 impl Shared {
-    /// Tells all who wait that no answer comes; the node can have seen the requests that start before byte `seen`.
+    /// Closes the connection and fails all pending requests. Those that start before byte offset
+    /// `seen` may have been processed.
     fn end(&self, mut waiting: VecDeque<Waiter>, (seen, why): (u64, &Arc<str>)) {
         let mut state = self.state.lock();
         if state.life == self.life {
@@ -256,14 +270,15 @@ impl Shared {
 }
 
 impl Drop for Shared {
-    /// A connection ends with its task, also when the runtime drops that: who asks later is told, and not left to wait.
+    /// Closes the connection when the task ends, even if the runtime drops it, so that later
+    /// requests fail instead of hanging.
     fn drop(&mut self) {
-        // What was asked and not taken was not sent.
+        // Requests that the task never picked up were not sent.
         self.end(VecDeque::new(), (0, &"the connection's runtime has ended".into()));
     }
 }
 
-/// Connects; an error is told in words.
+/// Connects to `authority`. Returns a failure as a message.
 pub(super) async fn connect(authority: &str) -> Result<TcpStream, Arc<str>> {
     match timeout(CONNECT_TIMEOUT, TcpStream::connect(authority)).await {
         Ok(Ok(stream)) => match stream.set_nodelay(true) {
@@ -275,7 +290,7 @@ pub(super) async fn connect(authority: &str) -> Result<TcpStream, Arc<str>> {
     }
 }
 
-/// Tells those whose patience ends with this beat.
+/// Counts down one tick for each pending request and notifies those that have become late.
 fn say_late(waiting: &mut VecDeque<Waiter>) {
     for waiter in waiting.iter_mut().filter(|waiter| waiter.patience > 0) {
         waiter.patience -= 1;
@@ -293,10 +308,10 @@ fn length(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// Why a connection ends.
+/// The reason why a connection closes.
 #[derive(Debug)]
 pub(super) enum End {
-    /// The node said so with its last answer: it looks at no other request.
+    /// The node announced the close in its last response and processes no further requests.
     Parted,
     Broken(Arc<str>),
 }
@@ -319,26 +334,26 @@ impl From<std::io::Error> for End {
     }
 }
 
-/// What runs a connection.
+/// The future that performs a connection's I/O.
 struct Task {
     stream: TcpStream,
     shared: Shared,
     out: Vec<u8>,
-    /// How much of `out`, and of all requests, the kernel has.
+    /// Number of bytes written to the socket: from `out`, and in total.
     written: usize,
     sent: u64,
-    /// The node takes nothing more.
+    /// Whether a write has failed, so that nothing more can be sent.
     is_deaf: bool,
     waiting: VecDeque<Waiter>,
     input: Vec<u8>,
-    /// What of `input` is not decoded: from here, to there.
+    /// The range of `input` that has not been decoded yet.
     start: usize,
     end: usize,
     ear: ResponseDecoder,
     beat: Duration,
-    /// Runs while somebody waits.
+    /// The tick timer. It runs only while requests are pending.
     next_beat: Option<Pin<Box<Sleep>>>,
-    /// Beats since something was heard.
+    /// Number of ticks since the last I/O progress.
     silent: u32,
 }
 
@@ -362,7 +377,8 @@ impl Task {
         }
     }
 
-    /// Takes what was asked since the last time. False: there was nothing, and whoever asks next wakes this task.
+    /// Picks up newly queued requests. Returns false if there are none, after registering the waker
+    /// for the next caller.
     fn take(&mut self, context: &Context<'_>) -> Result<bool, End> {
         let mut state = self.shared.state.lock();
         let is_new = !state.waiting.is_empty();
@@ -388,7 +404,7 @@ impl Task {
         Ok(is_new)
     }
 
-    /// Sends what there is; whether any of it went.
+    /// Writes as much pending output as possible. Returns whether any bytes were written.
     fn write(&mut self, context: &mut Context<'_>) -> bool {
         let before = self.written;
         while self.written < self.out.len() && !self.is_deaf {
@@ -399,7 +415,8 @@ impl Task {
                     self.written += len;
                     self.sent += length(len);
                 }
-                // Who refuses a long body answers and closes before it has read it: the answer is still to be read.
+                // Keep reading: a node that rejects a large body responds and closes without
+                // reading all of it.
                 Poll::Ready(Err(_)) => {
                     self.is_deaf = true;
                     break;
@@ -409,7 +426,7 @@ impl Task {
         self.written > before
     }
 
-    /// Reads what there is, and hands out the answers; whether anything came.
+    /// Reads available input and delivers complete responses. Returns whether any bytes arrived.
     fn read(&mut self, context: &mut Context<'_>) -> Result<bool, End> {
         self.make_room()?;
         let mut free = ReadBuf::new(&mut self.input[self.end..]);
@@ -428,7 +445,7 @@ impl Task {
         Ok(true)
     }
 
-    /// Makes room for what is read next behind what is not decoded.
+    /// Ensures that the read buffer has free space after the undecoded bytes.
     fn make_room(&mut self) -> Result<(), End> {
         if self.start == self.end {
             (self.start, self.end) = (0, 0);
@@ -439,7 +456,8 @@ impl Task {
             self.input.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.end - self.start);
             if self.end == self.input.len() {
-                // Over RESP: a long value is decoded when it is whole. Of HTTP a whole head fits, and bodies are taken out as they come.
+                // Only RESP gets here, because it decodes a large value once it is complete. An
+                // HTTP head always fits, and bodies are consumed incrementally.
                 if self.end >= INPUT_LEN_MAX {
                     return Err(End::Broken("an answer does not end".into()));
                 }
@@ -449,7 +467,7 @@ impl Task {
         Ok(())
     }
 
-    /// Hands out the answers that have come.
+    /// Decodes and delivers the responses in the read buffer.
     fn decode(&mut self) -> Result<(), End> {
         while self.start < self.end {
             let kind = self.waiting.front().map(|waiter| waiter.kind);
@@ -468,7 +486,7 @@ impl Task {
         Ok(())
     }
 
-    /// The node has closed: a body may end with that.
+    /// Handles end of stream, which may complete an HTTP body.
     fn closed(&mut self) -> Result<(), End> {
         let said = if let ResponseDecoder::Http(ear) = &mut self.ear { ear.closed() } else { None };
         said.map_or(Ok(()), |said| self.hand_out(said))
@@ -481,7 +499,8 @@ impl Task {
         if is_last { Err(End::Parted) } else { Ok(()) }
     }
 
-    /// Looks at who waits in vain, and gives up a node that has said nothing for long though it was asked.
+    /// Processes timer ticks: reports late responses, and closes the connection if the node stays
+    /// unresponsive.
     fn watch(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         loop {
             let next_beat = match &mut self.next_beat {

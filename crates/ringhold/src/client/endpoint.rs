@@ -1,4 +1,4 @@
-//! The ways to one node.
+//! One node as seen by a client: its HTTP and RESP connection pools, or its in-process handle.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -12,20 +12,21 @@ use super::request::Request;
 use super::{local, resp};
 use crate::http::Local;
 
-/// Why a node is not asked over RESP.
+/// The error text for a node that has no RESP address.
 const NO_RESP: &str =
     "the map has no address of it for RESP, which Transport::Resp needs: start it with --resp";
 
-/// A node.
+/// The client's access to one node.
 pub(super) struct Link {
-    /// Where it is: `HOST:PORT`, for HTTP.
+    /// The node's HTTP address, as `HOST:PORT`.
     pub(super) authority: Arc<str>,
-    /// The node, if it is in this process: requests on keys need no connection then.
+    /// The node's handle if it runs in this process. Key requests then need no connection.
     pub(super) local: Option<Arc<Local>>,
-    /// Whether somebody asks it what was changed.
+    /// Whether a task is polling this node for invalidations.
     pub(super) is_asked: AtomicBool,
     http: Lane,
-    /// For what RESP has words for, if it is to be spoken, once the map has told where; `None`: nowhere.
+    /// The RESP pool. Set from the map if the transport is RESP. It holds `None` if the node has no
+    /// RESP address.
     resp: OnceLock<Option<Lane>>,
 }
 
@@ -45,7 +46,8 @@ impl Link {
         }
     }
 
-    /// Has the node asked over RESP from now on, where that has words: at this address, or nowhere. False: it is asked at another already.
+    /// Routes requests that RESP supports to `authority`, or makes them fail if it is `None`.
+    /// Returns false if a different address is already set.
     pub(super) fn speak_resp(&self, authority: Option<&str>, password: Option<&str>) -> bool {
         let lane =
             |authority| Lane::new(authority, Language::Resp { greeting: resp::greeting(password) });
@@ -53,12 +55,12 @@ impl Link {
         resp.as_ref().map(|lane| &*lane.authority) == authority
     }
 
-    /// The lines that every request over HTTP has.
+    /// Returns the header lines included in every HTTP request.
     pub(super) fn fields(&self) -> &[u8] {
         if let Language::Http { fields } = &self.http.language { fields } else { &[] }
     }
 
-    /// The way that a request takes, if there is one.
+    /// Returns the pool for a request, or `None` if the node lacks the required address.
     fn lane(&self, request: &Request<'_>) -> Option<&Lane> {
         match self.resp.get() {
             Some(resp) if resp::can_say(request) => resp.as_ref(),
@@ -66,7 +68,7 @@ impl Link {
         }
     }
 
-    /// Whether the node could be reached when that was tried last in the way that a request takes.
+    /// Returns whether the last connection attempt succeeded for the protocol that `request` uses.
     pub(super) fn is_up(&self, request: &Request<'_>) -> bool {
         match &self.local {
             Some(local) => !local::is_stopped(local),
@@ -74,7 +76,7 @@ impl Link {
         }
     }
 
-    /// Why it could not be reached, if so.
+    /// Returns the reason why the node is unreachable, if it is.
     pub(super) fn why_down(&self, request: &Request<'_>) -> Option<Arc<str>> {
         if let Some(local) = &self.local {
             return local::is_stopped(local).then(|| local::STOPPED.into());
@@ -90,11 +92,11 @@ impl Link {
         })
     }
 
-    /// Has a request sent, whose answer is late after `patience`.
+    /// Sends a request whose response counts as late after `patience`.
     ///
     /// # Errors
     ///
-    /// Nothing is sent, for this reason.
+    /// Returns the reason if the request was not sent.
     pub(super) fn ask(
         &self,
         request: &Request<'_>,
@@ -114,9 +116,9 @@ impl Link {
         Ok(Sent { reply, pipe: None })
     }
 
-    /// Keeps the connection that a request had for itself and that was answered.
+    /// Returns a dedicated connection to the pool after its response has arrived.
     pub(super) fn give_back(&self, pipe: Option<Pipe>) {
-        // Only HTTP has requests that a node may hold.
+        // Only HTTP requests use dedicated connections.
         self.http.give_back(pipe);
     }
 }

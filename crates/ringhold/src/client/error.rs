@@ -1,70 +1,77 @@
-//! Why a client has no answer.
+//! Client errors.
 
 use std::fmt;
 use std::time::Duration;
 
-/// Why a request of a [`Client`](super::Client) has no result. What became of a write is always told: only after [`ClientError::Unknown`] it may have
-/// been done.
+/// An error from a [`Client`](super::Client) request.
+///
+/// A failed write was definitely not applied, unless the error is [`ClientError::Unknown`].
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum ClientError {
-    /// No node could be asked, and nothing was done.
+    /// No node could be reached. The request was not applied.
     Unreachable {
-        /// The nodes that were tried last, each with the reason.
+        /// The nodes that were tried last, each with the cause of the failure.
         tried: Vec<Tried>,
     },
-    /// A node refused, and nothing was done.
+    /// A node rejected the request. It was not applied.
     Refused(Problem),
-    /// A write was sent, and nobody said what became of it: it may have been done, or may still be. Read the key to see.
+    /// A write was sent but its outcome is unknown: it may have been applied, or may still be. Read
+    /// the key to find out.
     Unknown {
-        /// The node that it was sent to.
+        /// The node to which the write was sent.
         node: String,
-        /// Why there is no answer.
+        /// The reason why the outcome is unknown.
         why: String,
     },
-    /// The time was over before a read was answered, or before anything was sent: so many requests of this client are under way. Nothing was done.
+    /// The timeout expired. The request was not applied.
+    ///
+    /// Either a read got no response, or the request was never sent because the client had too many
+    /// requests in flight.
     TimedOut {
-        /// How long it was waited for.
+        /// How long the client waited.
         after: Duration,
     },
-    /// A value cannot be read as the type that was asked for, or not be written as one.
+    /// A value could not be encoded, or decoded as the requested type.
     Value {
-        /// What stands against it.
+        /// The encoding or decoding error.
         why: String,
     },
-    /// A node answered what no node of this version says: it runs another release, or is none.
+    /// A response was not valid for this version. The server runs another release or is not a
+    /// Ringhold node.
     Incompatible {
-        /// The node.
+        /// The server's address.
         node: String,
-        /// What was wrong with the answer.
+        /// The problem with the response.
         why: String,
     },
 }
 
-/// A node that was tried in vain.
+/// A node that could not be reached.
 #[non_exhaustive]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tried {
-    /// Its address.
+    /// The node's address.
     pub node: String,
-    /// Why it could not be asked.
+    /// The cause of the failure.
     pub why: String,
 }
 
-/// What a node said when it refused (RFC 9457).
+/// The details of a rejected request (RFC 9457).
 #[non_exhaustive]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Problem {
-    /// Status code of HTTP.
+    /// The HTTP status code.
     pub status: u16,
-    /// The stable name of the problem, for example `value-too-large`; empty: whoever answered is no node.
+    /// The stable error code, such as `value-too-large`. Empty if the response did not come from a
+    /// Ringhold node.
     pub code: String,
-    /// What is wrong, and what to do.
+    /// A description of the problem and its fix.
     pub detail: String,
 }
 
 impl Problem {
-    /// What the body of an answer says.
+    /// Parses the body of an error response.
     pub(super) fn read(status: u16, body: &[u8]) -> Self {
         let told: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
         let text = |field: &str| told[field].as_str().unwrap_or_default().to_owned();

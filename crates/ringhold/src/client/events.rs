@@ -1,4 +1,4 @@
-//! What happens in a cluster, as it happens: a stream of server-sent events (WHATWG HTML, 9.2) on a connection of its own.
+//! Live cluster events, read as server-sent events (WHATWG HTML, 9.2) on a dedicated connection.
 
 use std::collections::VecDeque;
 use std::io::ErrorKind;
@@ -16,36 +16,52 @@ use super::http::encode;
 use super::request::{Request, Words};
 use super::{Client, ClientError, Tried};
 
-/// A node says something every ten seconds at least; one that does not for so long is left.
+/// Timeout after which the client switches to another node. A healthy node sends data at least
+/// every ten seconds.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// The longest event, and the longest head before them, in bytes.
+/// Maximum length of an event or of the response head, in bytes.
 const EVENT_LEN_MAX: usize = 1 << 20;
 
-/// Something that happened in a cluster.
+/// An event in a cluster.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ClusterEvent {
-    /// What it is: `node` (one joined, is gone, or was changed), `settings`, `balancer`; of slots `failover`, `hand-over`, `filling`, `filled`, `removed` and `reset` (all copies were lost); `map` after each change;
-    /// `missed`: some are too long ago to be told; `notice`: what the node that tells events warns of, by `name` and as a `message`.
+    /// The event type:
+    ///
+    /// - `node`: a node joined, left or changed.
+    /// - `settings`: the cluster's settings changed.
+    /// - `balancer`: the load balancer made a decision.
+    /// - `failover`, `hand-over`: slots got a new primary, after a failure or as planned.
+    /// - `filling`, `filled`: new replicas of slots started or finished syncing.
+    /// - `removed`: replicas of slots were removed.
+    /// - `reset`: slots lost all their replicas.
+    /// - `map`: follows every change of the map.
+    /// - `missed`: some events are too old to be replayed.
+    /// - `notice`: a warning from the node that serves the stream, with a `name` and a `message`.
     pub kind: String,
-    /// The rest, as `GET /v1/cluster/events` tells it: an object. `node`, `from` and `to` are names of nodes in it, and `index` is that of the map.
+    /// The event's JSON object, as sent by `GET /v1/cluster/events`. The fields `node`, `from` and
+    /// `to` are node names, and `index` is the map index.
     pub data: Value,
 }
 
-/// What happens in a cluster from now on: see [`Client::events`].
+/// A stream of cluster events. See [`Client::events`].
 #[derive(Debug)]
 pub struct Events {
     client: Client,
-    /// Which node is asked.
+    /// Selects the node to read from. Advances after each failure.
     turn: usize,
-    /// The map after which events are wanted; at first those after the present one.
+    /// Id of the last event received, which is where a new stream resumes. `None` starts at the
+    /// current map.
     last: Option<String>,
     stream: Option<Stream>,
     ready: VecDeque<ClusterEvent>,
 }
 
 impl Client {
-    /// What happens in the cluster from the first [`Events::next`] on. That brings the event `map`, which tells how things are: what is done after it is told.
+    /// Returns a stream of cluster events.
+    ///
+    /// The stream starts at the first call to [`Events::next`], which yields a `map` event for the
+    /// current state. Every later change is then reported.
     ///
     /// ```no_run
     /// # async fn example(client: ringhold::Client) -> Result<(), ringhold::ClientError> {
@@ -62,11 +78,15 @@ impl Client {
 }
 
 impl Events {
-    /// Waits for the next event. When the node that tells them is gone another one goes on where it was; then one may come twice. Nothing is lost when this is no longer awaited.
+    /// Waits for the next event.
+    ///
+    /// If the node that serves the stream fails, the stream resumes on another node, and an event
+    /// may be delivered twice. This method is cancel safe: dropping its future loses no event.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Unreachable`]: no node tells events now. It can be asked again.
+    /// Returns [`ClientError::Unreachable`] if no node currently serves events. The call can be
+    /// retried.
     pub async fn next(&mut self) -> Result<ClusterEvent, ClientError> {
         let mut tried = Vec::new();
         loop {
@@ -93,14 +113,14 @@ impl Events {
     }
 }
 
-/// A node's answer, which does not end.
+/// An open event stream from one node.
 #[derive(Debug)]
 struct Stream {
     tcp: TcpStream,
     input: Vec<u8>,
-    /// `None`: its head has not come yet.
+    /// The body decoder, or `None` until the response head has arrived.
     body: Option<Body>,
-    /// Events that have not come whole.
+    /// Decoded body bytes that do not form a complete event yet.
     text: Vec<u8>,
 }
 
@@ -123,7 +143,7 @@ impl Stream {
         Ok(Self { tcp, input: Vec::new(), body: None, text: Vec::new() })
     }
 
-    /// Reads what comes next, which may be a part of an event.
+    /// Reads the next chunk of the stream and appends any complete events to `ready`.
     async fn read(
         &mut self,
         ready: &mut VecDeque<ClusterEvent>,
@@ -183,7 +203,7 @@ impl Stream {
     }
 }
 
-/// An error in words.
+/// Converts an error to a message.
 #[expect(clippy::needless_pass_by_value, reason = "it is given to `map_err`")]
 fn told(error: impl ToString) -> Arc<str> {
     error.to_string().into()

@@ -1,7 +1,10 @@
-//! Values that are made when they are missing: once in the whole cluster, however many ask.
+//! Read-through loading: a missing value is loaded once across the cluster, however many callers
+//! request it.
 //!
-//! Who misses a key asks its node for the lease to fill it. One caller gets it, and loads the value; all others wait, or read what is stale. Within one
-//! client only the first of those who miss a key asks. Loading goes on when its caller stops waiting, so that no lease is left behind.
+//! A caller that misses requests the key's fill lease. One caller is granted the lease and loads
+//! the value. The others wait, or use the stale value. Within one client, only the first caller
+//! that misses a key requests the lease. Loading continues if its caller is canceled, so that no
+//! lease is left unreleased.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -22,20 +25,25 @@ use super::request::{Ask, Condition, Put, Request, Words};
 use super::response::Answer;
 use super::{Client, ClientError, any_number, refused};
 
-/// How long a node holds the request of one who waits for another's value, as a line of HTTP.
+/// The header that makes a node hold a lease request open while another caller loads the value.
 const WAIT: &str = "prefer: wait=4\r\n";
-/// Between two such requests.
+/// Delay between such requests.
 const PAUSE: Duration = Duration::from_millis(10);
-/// How long a value may take to load when nothing is said: then another caller may load it too.
+/// Default time allowed for a load, after which another caller may load the value too.
 const WITHIN: Duration = Duration::from_secs(10);
 
-/// Why there is no value, neither in the cache nor loaded. It is an error also where `E` is none: `?` works with `Box<dyn Error + Send + Sync>` and `anyhow::Error`.
+/// An error from [`Client::get_or_load`].
+///
+/// This type implements [`Error`](std::error::Error) even if `E` does not, so `?` converts it to
+/// `Box<dyn Error + Send + Sync>` or `anyhow::Error`.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum LoadError<E> {
-    /// Loading it failed, for this reason, which all callers have who waited for it. The next caller tries again.
+    /// The loader failed. Callers that waited for the same load share the error, and the next
+    /// caller tries again.
     Load(Arc<E>),
-    /// The cache refuses to tell whether it has one. If it cannot be reached the value is loaded instead.
+    /// The cache rejected the request. An unreachable cache is not an error: the value is loaded
+    /// instead.
     Cache(ClientError),
 }
 
@@ -57,25 +65,25 @@ impl<E: fmt::Display> fmt::Display for LoadError<E> {
     }
 }
 
-/// What is behind it is in its text.
+/// There is no `source`, because the message already includes the cause.
 impl<E: fmt::Debug + fmt::Display> std::error::Error for LoadError<E> {}
 
-/// The path of a namespace, and a key.
+/// A namespace path and a key.
 type Place = (Arc<str>, Vec<u8>);
 
-/// Values that are being loaded by a client.
+/// The loads in progress in one client, by key.
 pub(super) type Flights = Mutex<BTreeMap<Place, watch::Receiver<Flight>>>;
 
-/// What became of one.
+/// The state of one load.
 #[derive(Clone, Debug)]
 pub(super) enum Flight {
     Loading,
     Landed(Option<Bytes>),
-    /// The error is of the type that its caller has.
+    /// The load failed. The error is type-erased, because each caller has its own error type.
     Failed(Arc<dyn Any + Send + Sync>),
 }
 
-/// How a value is kept once it is loaded.
+/// The options for loading and storing a value.
 #[derive(Clone, Copy, Debug)]
 struct Terms {
     ttl: Option<Duration>,
@@ -85,7 +93,8 @@ struct Terms {
     takes: Option<Duration>,
 }
 
-/// A value that is read, or loaded if it is missing, once this is awaited. See [`Client::get_or_load`].
+/// A pending read that loads the value on a miss. It runs when awaited. See
+/// [`Client::get_or_load`].
 #[must_use = "nothing is read or loaded before it is awaited"]
 pub struct GetOrLoad<'a, F> {
     client: &'a Client,
@@ -101,35 +110,46 @@ impl<F> fmt::Debug for GetOrLoad<'_, F> {
 }
 
 impl<F> GetOrLoad<'_, F> {
-    /// Lets a loaded value live so long; without it as long as its namespace says. It is read for [`stale_for`](Self::stale_for) more.
+    /// Sets the time to live of a loaded value. The default is the namespace's.
+    /// [`stale_for`](Self::stale_for) extends the time for which it can be read.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.terms.ttl = Some(ttl);
         self
     }
 
-    /// Lets a value be read for so long after its time to live, while one caller renews it: nobody waits for that.
+    /// Keeps serving the value for this long after its time to live, while one caller refreshes it
+    /// in the background.
     pub const fn stale_for(mut self, stale_for: Duration) -> Self {
         self.terms.stale_for = Some(stale_for);
         self
     }
 
-    /// Remembers for so long that there is no value, when loading says so; without it the next caller asks again. [`Client::get`] knows it; to all else the key has an empty value meanwhile, of the
-    /// content type `application/vnd.ringhold.absent`: to [`Set::if_absent`](super::Set::if_absent), and to other programs.
+    /// Caches a `None` from the loader for this long. By default the next caller runs the loader
+    /// again.
+    ///
+    /// [`Client::get`] reports such a key as missing. To everything else, including
+    /// [`Set::if_absent`](super::Set::if_absent) and other programs, the key exists with an empty
+    /// value of content type `application/vnd.ringhold.absent`.
     pub const fn absent_for(mut self, absent_for: Duration) -> Self {
         self.terms.absent_for = Some(absent_for);
         self
     }
 
-    /// Has the value renewed before its time to live is over, while all others read it: each caller does so by chance, the likelier the nearer the end is.
-    /// `takes`: how long loading takes, about. With it nobody waits for the renewal of a popular key, and nobody reads a stale value.
+    /// Enables probabilistic early refresh. `takes` is the approximate duration of a load.
     ///
-    /// Vattani, Chierichetti, Lowenstein: Optimal Probabilistic Cache Stampede Prevention, VLDB 2015 (`XFetch`, with β = 1).
+    /// Each caller may start a background refresh before the value expires, with a probability that
+    /// rises as expiry approaches. A popular key is then refreshed without any caller waiting or
+    /// reading a stale value.
+    ///
+    /// This is `XFetch` with β = 1, from Vattani, Chierichetti, Lowenstein: "Optimal Probabilistic
+    /// Cache Stampede Prevention", VLDB 2015.
     pub const fn early(mut self, takes: Duration) -> Self {
         self.terms.takes = Some(takes);
         self
     }
 
-    /// Has another caller load the value too when it takes longer than this, 300 s at most; 10 s if nothing is said.
+    /// Sets how long a load may take before another caller also loads the value. The default is 10
+    /// s and the maximum is 300 s.
     pub const fn within(mut self, within: Duration) -> Self {
         self.terms.within = within;
         self
@@ -137,20 +157,26 @@ impl<F> GetOrLoad<'_, F> {
 }
 
 impl Client {
-    /// Reads a value; if it is missing, has `load` make it, and stores it. However many callers in however many processes miss a key at once, one of them loads it, and the others wait for that,
-    /// for [`within`](GetOrLoad::within) at most (10 s).
-    /// `load` is an async closure that owns what it needs and returns `Result<Option<impl Into<Bytes>>, E>`; it says `None` when there is no value.
+    /// Reads the value of `key`. On a miss, calls `load` and stores its result.
     ///
-    /// It runs as a task of its own, where nothing may block (`tokio::task::spawn_blocking` is for that), and goes on when the caller stops waiting. What it makes is returned also when it cannot be stored, or the cache cannot be reached: then each client loads by
-    /// itself.
+    /// If many callers miss at once, even in different processes, only one runs its loader. The
+    /// others wait for the result for up to [`within`](GetOrLoad::within), 10 s by default.
+    ///
+    /// `load` is an async closure that owns its captures and returns
+    /// `Result<Option<impl Into<Bytes>>, E>`, where `None` means that no value exists. It runs as a
+    /// separate task and continues if the caller is canceled. It must not block: use
+    /// `tokio::task::spawn_blocking` for blocking work.
+    ///
+    /// The loaded value is returned even if it cannot be stored. If the cache is unreachable, each
+    /// client runs its own loader.
     ///
     /// # Errors
     ///
-    /// [`LoadError`]: what `load` said, or that the cache refuses.
+    /// Returns a [`LoadError`] if `load` fails or the cache rejects the request.
     ///
     /// # Examples
     ///
-    /// A typed value, which one caller makes and all read:
+    /// Load a typed value once and share it among all callers:
     ///
     /// ```
     /// # async fn example(client: ringhold::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -190,15 +216,15 @@ where
     }
 }
 
-/// Who loads.
+/// A caller's role in a load.
 enum Part {
-    /// This caller, which tells the others.
+    /// This caller runs the load and publishes the result.
     Loads(Landing),
-    /// Another one.
+    /// This caller waits for another caller's load.
     Waits(watch::Receiver<Flight>),
 }
 
-/// A load of this client, until it ends.
+/// The registration of a load in progress. Dropping it unregisters the load.
 struct Landing {
     client: Client,
     place: Place,
@@ -208,7 +234,7 @@ struct Landing {
 impl Drop for Landing {
     fn drop(&mut self) {
         let mut flights = self.client.inner.flights.lock();
-        // Who waited for too long may have begun another.
+        // A caller that timed out waiting may have registered a newer load.
         let is_own =
             |flight: &watch::Receiver<Flight>| flight.same_channel(&self.flight.subscribe());
         if flights.get(&self.place).is_some_and(is_own) {
@@ -217,10 +243,11 @@ impl Drop for Landing {
     }
 }
 
-/// What was loaded, or found.
+/// A value that was loaded, or found in the cache.
 struct Loaded {
     value: Option<Bytes>,
-    /// The key was written or deleted meanwhile: it is what the caller asked for, and nothing for those who came later.
+    /// Whether the key was written or deleted during the load. The value is then valid for the
+    /// loading caller, but not for callers that arrived later.
     is_past: bool,
 }
 
@@ -241,7 +268,7 @@ where
         let Self { client, key, load, terms } = self;
         let request = Request::on(&client.path, &key, Ask::Entry);
         let early = terms.takes.map_or(Duration::ZERO, drawn);
-        // What is to be renewed is read as long as it is there.
+        // A value that is due for refresh is still served while it exists.
         let (stale, has_cache) = match client.inner.exchange(&request).await {
             Ok(answer) if answer.status == 200 && is_due(&answer, early) => {
                 (Some(answer.into_value()), true)
@@ -258,7 +285,7 @@ where
             let mut flight = match client.part_of(&place, last.as_ref()) {
                 Part::Waits(flight) => flight,
                 Part::Loads(landing) => {
-                    // Who has no value takes any.
+                    // On a miss, accept any cached value, however soon it expires.
                     let early = if stale.is_some() { early } else { Duration::ZERO };
                     let cache = has_cache.then_some(early);
                     let task = tokio::spawn(fill(landing, (load, terms), cache));
@@ -280,7 +307,7 @@ where
                         return Err(LoadError::Load(error));
                     }
                 }
-                // It takes too long, was broken off, or is of no use to those who came later: this caller loads.
+                // The load timed out, was aborted or was superseded, so this caller tries to load.
                 Ok(Ok(Flight::Loading) | Err(_)) | Err(_) => {}
             }
             last = Some(flight);
@@ -289,11 +316,12 @@ where
 }
 
 impl Client {
-    /// Whether this caller is the one to load a key. A load that it has waited for, `last`, is not waited for again.
+    /// Decides whether this caller loads the key or waits. It never waits again for `last`, the
+    /// load that it has already waited for.
     fn part_of(&self, place: &Place, last: Option<&watch::Receiver<Flight>>) -> Part {
         let mut flights = self.inner.flights.lock();
         let is_other = |flight: &&watch::Receiver<Flight>| {
-            // One whose sender is gone was broken off.
+            // A load whose sender is gone was aborted.
             flight.has_changed().is_ok() && !last.is_some_and(|last| last.same_channel(flight))
         };
         if let Some(flight) = flights.get(place).filter(is_other) {
@@ -305,7 +333,11 @@ impl Client {
     }
 }
 
-/// Gets the value from whoever fills the key, or fills it, and tells those who wait. `cache`: there is one, in which the value is to be fresh for so much longer.
+/// Obtains the value, from another client's load or by running `load`, and publishes it to local
+/// waiters.
+///
+/// `cache` is `None` if the cache is unreachable. Otherwise it is the minimum remaining time to
+/// live for a cached value to be accepted.
 async fn fill<F, L, V, E>(
     landing: Landing,
     (load, terms): (F, Terms),
@@ -325,7 +357,7 @@ where
     let loaded = match lease {
         Ok(Claim::Value(value)) => Ok(Loaded::now(value)),
         Ok(Claim::Lease(lease)) => {
-            // In a task of its own: the lease is given back also after a panic.
+            // Run the loader in its own task, so that the lease is released even if it panics.
             let made = tokio::spawn(async move { load().await }).await;
             if !matches!(made, Ok(Ok(_))) {
                 client.give_back(key, &lease).await;
@@ -354,28 +386,28 @@ where
     loaded.map(|loaded| loaded.value)
 }
 
-/// What a task has made; its panic goes on here.
+/// Returns a task's output, or resumes its panic.
 async fn ended<T>(result: Result<T, JoinError>) -> T {
     match result.map_err(JoinError::try_into_panic) {
         Ok(made) => made,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The runtime ends, and this with it.
+        // The runtime is shutting down and will drop this future too.
         Err(Err(_)) => std::future::pending().await,
     }
 }
 
-/// What a node says to one who would load.
+/// The result of requesting a fill lease.
 enum Claim {
-    /// The value, which another has loaded.
+    /// Another caller has loaded the value.
     Value(Option<Bytes>),
-    /// This one loads, under this line of HTTP.
+    /// The lease was granted. Holds the HTTP header line that identifies it.
     Lease(String),
-    /// Nothing: the cache cannot be reached.
+    /// The cache is unreachable.
     Nobody,
 }
 
 impl Client {
-    /// Waits for another's value, or for the lease to load it.
+    /// Waits until the fill lease is granted or another caller has stored the value.
     async fn claim(
         &self,
         key: &[u8],
@@ -386,10 +418,10 @@ impl Client {
             rest.extend(["&early=", &early.as_millis().to_string(), "ms"]);
         }
         let words = Words { rest: &rest, is_head_kept: true, ..Words::of("POST") };
-        // A lease that was given and not heard of ends by its time: it may be asked for again.
+        // Safe to retry like a read: a granted lease whose response is lost simply expires.
         let effect = Effect::Read;
         let first = Request { effect, ..Request::on(&self.path, key, Ask::Other(words)) };
-        // Only who has to wait does so on a connection of its own.
+        // Use a dedicated connection only if the request has to wait.
         let mut ask = first;
         loop {
             let answer = match self.inner.exchange(&ask).await {
@@ -403,7 +435,7 @@ impl Client {
                     let lease = answer.field("ringhold-fill-lease").unwrap_or_default();
                     return Ok(Claim::Lease(format!("ringhold-fill-lease: {lease}\r\n")));
                 }
-                // A node in this process does not hold requests.
+                // An in-process node does not hold requests open, so poll it.
                 202 if ask.is_held || self.inner.local.is_some() => sleep(PAUSE).await,
                 202 => {
                     let words = Ask::Other(Words { fields: WAIT, ..words });
@@ -414,7 +446,8 @@ impl Client {
         }
     }
 
-    /// Stores what was loaded, or that there is nothing. Its caller has it whether it can be stored or not.
+    /// Stores a loaded value, or a marker for its absence. Returns the value even if the cache
+    /// could not store it.
     async fn fill<E>(
         &self,
         key: &[u8],
@@ -443,19 +476,21 @@ impl Client {
         match &stored {
             Ok(answer) if answer.status < 300 => {}
             Ok(answer) if answer.status == 412 => return Ok(Loaded { value, is_past: true }),
-            // The request itself is wrong: that would never be stored, and nobody would know.
+            // The request itself is invalid. Report it, or the value would silently never be
+            // cached.
             Ok(answer) if answer.status == 400 => {
                 self.give_back(key, lease).await;
                 return Err(LoadError::Cache(refused(answer)));
             }
             Ok(_) => self.give_back(key, lease).await,
-            // The lease ends by its time.
+            // The lease will expire.
             Err(_) => {}
         }
         Ok(Loaded::now(value))
     }
 
-    /// Lets others load a key at once. If that fails they do when the lease's time is over.
+    /// Releases a fill lease so that others can load at once. If this fails, they wait for the
+    /// lease to expire.
     async fn give_back(&self, key: &[u8], lease: &str) {
         let words = Words { rest: ":fill-lease", fields: lease, ..Words::of("POST") };
         let request = Request::on(&self.path, key, Ask::Other(words));
@@ -463,7 +498,8 @@ impl Client {
     }
 }
 
-/// Whether it is not the request that is wrong, but that nobody answers it.
+/// Returns whether an error means that the cache is unavailable, as opposed to the request being
+/// invalid.
 fn is_outage(error: &ClientError) -> bool {
     match error {
         ClientError::Unreachable { .. } | ClientError::TimedOut { .. } => true,
@@ -474,7 +510,8 @@ fn is_outage(error: &ClientError) -> bool {
     }
 }
 
-/// Whether an answer brings a value whose time to live is over, or may be within `early`: it is told in whole seconds, and the node knows better.
+/// Returns whether a response's value is stale or may expire within `early`. The TTL is rounded to
+/// seconds, so the node makes the final decision.
 fn is_due(answer: &Answer, early: Duration) -> bool {
     answer.ttl_s().is_some_and(|ttl_s| match u64::try_from(ttl_s) {
         Ok(ttl_s) => !early.is_zero() && Duration::from_secs(ttl_s) <= early,
@@ -482,7 +519,7 @@ fn is_due(answer: &Answer, early: Duration) -> bool {
     })
 }
 
-/// How long before the end of its time a caller renews a value that takes so long to load.
+/// Draws how long before expiry this caller refreshes a value whose load lasts `takes`.
 fn drawn(takes: Duration) -> Duration {
     const PARTS: u32 = 1 << 30;
     const DAY: Duration = Duration::from_secs(86_400);

@@ -1,4 +1,4 @@
-//! Requests and answers as bytes of HTTP/1.1.
+//! Encodes requests and decodes responses in HTTP/1.1.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -16,11 +16,12 @@ use super::connection::{BODY_LEN_MAX, End, Said};
 use super::request::{Ask, Condition, Kind, Put, Request, Words};
 use super::response::{Absence, Answer, More};
 
-/// What stands for itself in the path of a key. A key without any other byte takes the shortest way through a node.
+/// The bytes that are percent-encoded in a key. A key without any of them takes the node's fast
+/// path.
 pub(super) const ESCAPED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~').remove(b':').remove(b'@');
 
-/// Appends a request; `fields` are lines that every request to the node has.
+/// Appends an encoded request. `fields` are the header lines common to all requests to the node.
 pub(super) fn encode(request: &Request<'_>, fields: &[u8], out: &mut Vec<u8>) {
     let (method, body) = match request.ask {
         Ask::Value | Ask::ValueAndHeat | Ask::Entry => ("GET", None),
@@ -72,9 +73,9 @@ pub(super) fn encode(request: &Request<'_>, fields: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(body.unwrap_or_default());
 }
 
-/// Appends a key as a part of a path.
+/// Appends a key as a percent-encoded path segment.
 fn escape(key: &[u8], out: &mut Vec<u8>) {
-    // Nearly all stand for themselves, which is seen sooner of all bytes at once.
+    // Most keys need no escaping, and a branch-free check of all bytes detects that fastest.
     if key.iter().fold(true, |all, &byte| all & is_plain(byte)) {
         return out.extend_from_slice(key);
     }
@@ -83,16 +84,16 @@ fn escape(key: &[u8], out: &mut Vec<u8>) {
     }
 }
 
-/// Whether a byte is none of [`ESCAPED`].
+/// Returns whether a byte is not in [`ESCAPED`].
 const fn is_plain(byte: u8) -> bool {
-    // From `0` to `:`, from `@` to `Z`, and letters.
+    // The ranges are `0` to `:`, `@` to `Z`, and `a` to `z`.
     byte.wrapping_sub(b'0') <= b':' - b'0'
         || byte.wrapping_sub(b'@') <= b'Z' - b'@'
         || byte.wrapping_sub(b'a') <= b'z' - b'a'
         || matches!(byte, b'-' | b'_' | b'.' | b'~')
 }
 
-/// Appends what follows the key.
+/// Appends the verb and query string that follow the key.
 fn rest(ask: Ask<'_>, out: &mut Vec<u8>) {
     match ask {
         Ask::Value
@@ -130,7 +131,7 @@ fn text(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
     out.write_fmt(text).expect("a vector takes all bytes");
 }
 
-/// An answer whose body has not come whole.
+/// A response whose body is incomplete.
 #[derive(Debug)]
 struct Partial {
     answer: Answer,
@@ -146,7 +147,7 @@ impl Partial {
     }
 }
 
-/// Reads the answers of a connection.
+/// The HTTP response decoder of one connection.
 #[derive(Debug)]
 pub(super) struct HttpDecoder {
     head: Decoder,
@@ -159,7 +160,8 @@ impl HttpDecoder {
         Self { head: Decoder::new(), last: RepeatAnswer::new(), partial: None }
     }
 
-    /// Reads what the next answer, which is to a request of this `kind`, begins or goes on with: how many bytes that were, and the answer if it ends there.
+    /// Decodes the next part of the response to a request of type `kind`. Returns the number of
+    /// bytes consumed, and the response if it is complete.
     #[inline]
     pub(super) fn hear(&mut self, bytes: &[u8], kind: Kind) -> Result<(usize, Option<Said>), End> {
         if let Some(partial) = &mut self.partial {
@@ -199,13 +201,13 @@ impl HttpDecoder {
         Ok((len, None))
     }
 
-    /// The node has closed: a body may end with that.
+    /// Handles end of stream, which completes a body that is delimited by the close.
     pub(super) fn closed(&mut self) -> Option<Said> {
         self.partial.take_if(|partial| partial.body.may_close()).map(Partial::end)
     }
 }
 
-/// What is kept of an answer's head; the body follows.
+/// Builds a response from the headers that `kind` needs. The body is added later.
 pub(super) fn answer_of(head: &Head<'_>, kind: Kind) -> Answer {
     let mut answer = Answer::of(head.status);
     match kind {
@@ -238,13 +240,13 @@ pub(super) fn answer_of(head: &Head<'_>, kind: Kind) -> Answer {
     answer
 }
 
-/// The version that the `ETag` names.
+/// Parses the entry version from the `ETag` header.
 fn version_of(head: &Head<'_>) -> Option<Version> {
     let tag = head.field("etag")?.strip_prefix(b"\"")?.strip_suffix(b"\"")?;
     std::str::from_utf8(tag).ok()?.parse().ok().map(Version)
 }
 
-/// How long the entry lives still, as [`More::ttl_s`] has it.
+/// Parses the remaining time to live, as defined by [`More::ttl_s`].
 fn ttl_of(head: &Head<'_>) -> Option<i64> {
     let status = std::str::from_utf8(head.field("cache-status")?).ok()?;
     let (_, rest) = status.split_once("ttl=")?;

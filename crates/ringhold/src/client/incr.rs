@@ -1,4 +1,4 @@
-//! Adding to a number.
+//! Counter increments.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use super::request::{Ask, Request};
 use super::set::Sending;
 use super::{Client, ClientError};
 
-/// An addition: it is done when this is awaited. See [`Client::incr`].
+/// A pending increment. It runs when awaited. See [`Client::incr`].
 #[derive(Debug)]
 #[must_use = "nothing is added before it is awaited"]
 pub struct Incr<'a> {
@@ -19,13 +19,14 @@ pub struct Incr<'a> {
 }
 
 impl Incr<'_> {
-    /// Begins with this number where the key has none, instead of 0; `by` is added to it.
+    /// Sets the initial value of a missing counter, to which `by` is then added. The default is 0.
     pub const fn initial(mut self, initial: i64) -> Self {
         self.initial = initial;
         self
     }
 
-    /// Lets a number that begins with this live so long; one that is there keeps its time to live. So a counter of a period ends with it.
+    /// Sets the time to live of a newly created counter. An existing counter keeps its expiry,
+    /// which suits fixed-window rate limits.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self

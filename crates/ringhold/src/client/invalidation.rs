@@ -1,6 +1,8 @@
-//! How a client learns what was changed, while it keeps values: each node is asked again and again.
+//! Polls each node for near cache invalidations.
 //!
-//! An answer says of which keys values are of no use any more, and lets the others of that node be used for longer ([`Freshness`](ringhold_node::client_policy::Freshness)). Without one nothing is used for longer.
+//! A response identifies the keys that changed and confirms that the other cached values from that
+//! node are still fresh ([`Freshness`](ringhold_node::client_policy::Freshness)). Without a
+//! response, no value's lifetime is extended.
 
 use std::pin::pin;
 use std::sync::atomic::Ordering;
@@ -18,26 +20,26 @@ use super::pool::Sent;
 use super::request::Request;
 use crate::clock::boot_time;
 
-/// Where nodes tell what was changed.
+/// The route that serves invalidations.
 const PATH: &str = "/v1/changes";
-/// An answer that takes longer is of no use.
+/// Timeout for one poll. A later response would be useless.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// The wait after a question without an answer, at least.
+/// Minimum delay after a poll that got no response.
 const PAUSE: Duration = Duration::from_millis(100);
-/// The wait after an answer that is none: of a node that does not know the question, or is another cluster's.
+/// Delay after an invalid response, from a node that lacks the route or belongs to another cluster.
 const PAUSE_LONG: Duration = Duration::from_secs(10);
-/// Nobody is asked any more when no value was read for so long.
+/// Polling stops after the near cache has had no reads for this long.
 const IDLE: Duration = Duration::from_secs(5);
 
-/// Why there is no news.
+/// The reason why a poll failed.
 enum Without {
-    /// No answer came, or the node may answer later.
+    /// No response arrived, or the node reported a temporary error.
     Answer,
-    /// The node says something else.
+    /// The response was invalid.
     Sense,
 }
 
-/// Begins to ask those nodes of the client's map that are not asked yet.
+/// Starts a polling task for each node in the client's map that has none.
 pub(super) fn ask_all(inner: &Arc<Inner>) {
     if inner.near.as_ref().is_none_or(|near| near.period().is_none()) {
         return;
@@ -49,7 +51,7 @@ pub(super) fn ask_all(inner: &Arc<Inner>) {
     }
 }
 
-/// Asks a node again and again, for as long as there is a client whose map has it.
+/// Polls one node until the client is dropped or the node leaves its map.
 async fn ask(client: Weak<Inner>, link: Arc<Link>) {
     let mut since: Option<Position> = None;
     let mut read = (0, Instant::now());
@@ -61,7 +63,7 @@ async fn ask(client: Weak<Inner>, link: Arc<Link>) {
         };
         if !is_known(&inner, &link) {
             link.is_asked.store(false, Ordering::Release);
-            // It may have come back before that was seen.
+            // The node may have returned to the map before the flag was cleared.
             if !is_known(&inner, &link) || link.is_asked.swap(true, Ordering::AcqRel) {
                 return;
             }
@@ -78,7 +80,7 @@ async fn ask(client: Weak<Inner>, link: Arc<Link>) {
             read.1 = Instant::now();
             continue;
         }
-        // Others find out who is there, and who can be reached again.
+        // Other tasks fetch the map and reconnect to nodes, so just wait.
         let can_ask = link.is_up(&Request::read(PATH, "")) && !inner.routes().cluster.is_empty();
         drop(inner);
         if !can_ask {
@@ -89,7 +91,8 @@ async fn ask(client: Weak<Inner>, link: Arc<Link>) {
         let pause = match timeout(PATIENCE, news(&link, since)).await {
             Ok(Ok(news)) => {
                 let Some(inner) = client.upgrade() else { return };
-                // Another cluster may have taken the address: it serves the same slots, and other keys.
+                // Another cluster may now use this address. It has the same slots but different
+                // data.
                 let is_ours = inner.routes().cluster == format!("{:032x}", news.cluster.0);
                 if let Some(near) = inner.near.as_ref().filter(|_| is_ours) {
                     near.learn(asked, &news, since.is_none());
@@ -108,10 +111,10 @@ fn is_known(inner: &Inner, link: &Arc<Link>) -> bool {
     inner.routes().links.iter().any(|known| Arc::ptr_eq(known, link))
 }
 
-/// Asks a node what was changed since an answer before.
+/// Fetches the invalidations after position `since` from a node.
 async fn news(link: &Link, since: Option<Position>) -> Result<Invalidations, Without> {
     let since = since.map(|since| format!("?since={since}")).unwrap_or_default();
-    // On a connection of its own: the others are for requests on keys.
+    // Use a dedicated connection, to keep the shared ones free for key requests.
     let request = Request { is_held: true, ..Request::read(PATH, &since) };
     let sent = link.ask(&request, Slot::MIN, Duration::MAX).map_err(|_| Without::Answer)?;
     let Sent { reply, pipe } = sent;

@@ -1,4 +1,4 @@
-//! What a client does with keys.
+//! The client's key operations.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -20,43 +20,46 @@ use super::{Client, ClientError, KEYS, refused};
 use crate::clock::Moment;
 use crate::http::bytes_of;
 
-/// So many requests of one call are under way at a time.
+/// Maximum number of requests that one multi-key call has in flight.
 const TOGETHER: usize = 512;
 
-/// An entry, with what is known of it.
+/// A value with its metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Entry {
-    /// Its value.
+    /// The value.
     pub value: Bytes,
-    /// Its version, which grows with every write of the key.
+    /// The entry's version, which increases with every write to the key.
     pub version: Version,
-    /// How long it lives still, in whole seconds; `None`: for ever.
+    /// Remaining time to live, in whole seconds. `None` if the entry does not expire.
     pub ttl: Option<Duration>,
-    /// Whether its time to live is over, and it is only kept while it is renewed.
+    /// Whether the time to live has ended and the entry is being served as stale.
     pub is_stale: bool,
 }
 
-/// The keys of a namespace, page by page: see [`Client::keys`].
+/// A paginated listing of a namespace's keys. See [`Client::keys`].
 #[derive(Debug)]
 pub struct Keys<'a> {
     client: &'a Client,
     prefix: String,
-    /// `None`: there was the last page.
+    /// The cursor of the next page, or `None` after the last page.
     cursor: Option<String>,
 }
 
 impl Keys<'_> {
-    /// The next page, in no order; `None` after the last one. A page may be empty, and a key may come twice.
+    /// Returns the next page of keys, or `None` after the last page.
+    ///
+    /// Keys are unordered. A page may be empty, and a key may appear more than once.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]: the same page can be asked for again.
+    /// Returns a [`ClientError`] if the request fails. Calling again retries the same page.
     pub async fn next_page(&mut self) -> Result<Option<Vec<Vec<u8>>>, ClientError> {
         let Some(cursor) = &self.cursor else { return Ok(None) };
         let path = self.client.path.trim_end_matches('/');
         let rest = format!("?limit=1000&prefix={}&cursor={cursor}", self.prefix);
-        // A connection on which that was asked is slower from then on: it has one of its own.
+        // Use a dedicated connection, because serving this request makes a connection slower from
+        // then on.
         let request = Request { is_held: true, ..Request::read(path, &rest) };
         let answer = self.client.inner.exchange(&request).await?;
         if answer.status != 200 {
@@ -73,22 +76,27 @@ impl Keys<'_> {
 }
 
 impl Client {
-    /// Reads a value; `None`: the key has none. A value that is kept after its time to live ([`Set::stale_for`]) is read too; [`Client::entry`] tells which it is.
+    /// Reads the value of `key`. Returns `None` if the key is missing.
+    ///
+    /// A stale value ([`Set::stale_for`]) is also returned. Use [`Client::entry`] to tell it from a
+    /// fresh one.
     ///
     /// # Errors
     ///
-    /// [`ClientError`]; never [`ClientError::Unknown`].
+    /// Returns any [`ClientError`] except [`ClientError::Unknown`].
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, ClientError> {
-        // The path of any other namespace is longer.
+        // Fast path: read directly from an in-process node.
         if let Some(value) = self.get_now(key.as_ref()) {
-            // Nothing is waited for here: who asks all the time lets others have their turn.
+            // This path never waits, so yield periodically to keep a tight loop from starving other
+            // tasks.
             consume_budget().await;
             return Ok(value);
         }
         let key = key.as_ref();
         let reading = match &self.inner.near {
             Some(near) => {
-                // Before the value is judged by its age.
+                // Yield before checking the cached value's age, so that the check is current on
+                // return.
                 consume_budget().await;
                 match near.get((&self.path, key)) {
                     Ok(value) => return Ok(value),
@@ -117,23 +125,33 @@ impl Client {
         Ok(value)
     }
 
-    /// Reads a value without waiting, if the node in this process decides about the key; the inner `None`: the key has no value. The outer one: ask with [`Client::get`], since another node has the key,
-    /// there is none in this process ([`Node::client`](crate::Node::client)), a write of the key is not acknowledged yet, or the value is long or has a type.
+    /// Reads the value of `key` synchronously if the in-process node is its primary.
     ///
-    /// It takes some tens of nanoseconds more than [`Cache::get`](crate::Cache::get), and needs no runtime.
+    /// Returns `Some(None)` if the key is missing. Returns `None` if the read needs
+    /// [`Client::get`], because:
+    ///
+    /// - the client has no in-process node ([`Node::client`](crate::Node::client)), or uses a
+    ///   namespace other than the default;
+    /// - another node is the key's primary;
+    /// - a write to the key is not acknowledged yet; or
+    /// - the value is large or has a content type.
+    ///
+    /// This takes a few tens of nanoseconds longer than [`Cache::get`](crate::Cache::get) and needs
+    /// no runtime.
     #[inline]
     #[must_use]
     pub fn get_now(&self, key: impl AsRef<[u8]>) -> Option<Option<Bytes>> {
-        // The path of any other namespace is longer.
+        // Comparing lengths is enough: the path of every other namespace is longer.
         let local = self.inner.local.as_deref().filter(|_| self.path.len() == KEYS.len())?;
         tell(local, key.as_ref())
     }
 
-    /// Reads a value with its version and the time that it has left; `None`: the key has none.
+    /// Reads the value of `key` with its version and remaining time to live. Returns `None` if the
+    /// key is missing.
     ///
     /// # Errors
     ///
-    /// As [`Client::get`].
+    /// See [`Client::get`].
     pub async fn entry(&self, key: impl AsRef<[u8]>) -> Result<Option<Entry>, ClientError> {
         let request = Request::on(&self.path, key.as_ref(), Ask::Entry);
         let answer = self.inner.exchange(&request).await?;
@@ -147,11 +165,11 @@ impl Client {
         Ok(value_of(answer)?.map(entry))
     }
 
-    /// Reads the values of many keys at once, in their order.
+    /// Reads many keys concurrently and returns their values in the same order.
     ///
     /// # Errors
     ///
-    /// As [`Client::get`]: the first one.
+    /// Returns the first error. See [`Client::get`].
     pub async fn get_many(
         &self,
         keys: impl IntoIterator<Item = impl AsRef<[u8]>>,
@@ -170,12 +188,15 @@ impl Client {
         answers.into_iter().map(value_of).collect()
     }
 
-    /// Stores a value, once the result is awaited; times and conditions can be added before. It says the version that was stored.
-    /// Key and value are borrowed: `client.set(&format!("user:{id}"), "…")`.
+    /// Stores a value when awaited, and returns the new version. Use the methods of [`Set`] to add
+    /// a time to live or a condition first.
+    ///
+    /// The key and value are borrowed: `client.set(&format!("user:{id}"), "…")`.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Unknown`]: it may have been stored. Else nothing was.
+    /// After [`ClientError::Unknown`] the value may have been stored. After any other error it was
+    /// not.
     pub fn set<'a>(
         &'a self,
         key: &'a (impl AsRef<[u8]> + ?Sized),
@@ -184,11 +205,12 @@ impl Client {
         self.store(key.as_ref(), Ok(Cow::Borrowed(value.as_ref())))
     }
 
-    /// Stores many values at once, each by itself: when one fails, others may have been stored.
+    /// Stores many values concurrently. This is not atomic: if one write fails, others may have
+    /// been applied.
     ///
     /// # Errors
     ///
-    /// As [`Client::set`]: the first one.
+    /// Returns the first error. See [`Client::set`].
     pub async fn set_many(
         &self,
         entries: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
@@ -196,11 +218,11 @@ impl Client {
         self.store_many(entries, None).await
     }
 
-    /// As [`Client::set_many`]; each lives for `ttl`.
+    /// Stores many values like [`Client::set_many`], each with the time to live `ttl`.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Client::set_many`].
     pub async fn set_many_for(
         &self,
         entries: impl IntoIterator<Item = (impl AsRef<[u8]>, impl AsRef<[u8]>)>,
@@ -241,21 +263,23 @@ impl Client {
         }
     }
 
-    /// Deletes a key; whether it had a value.
+    /// Deletes `key` and returns whether it existed.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Unknown`]: it may have been deleted. Else it was not.
+    /// After [`ClientError::Unknown`] the key may have been deleted. After any other error it was
+    /// not.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, ClientError> {
         let request = Request::on(&self.path, key.as_ref(), Ask::Delete);
         is_there(&self.inner.exchange(&request).await?)
     }
 
-    /// Deletes a key if its entry is still of this version, as [`Client::entry`] told it; whether it was.
+    /// Deletes `key` only if it still has `version`, as returned by [`Client::entry`]. Returns
+    /// whether the key was deleted.
     ///
     /// # Errors
     ///
-    /// As [`Client::delete`].
+    /// See [`Client::delete`].
     pub async fn delete_version(
         &self,
         key: impl AsRef<[u8]>,
@@ -266,11 +290,15 @@ impl Client {
         if answer.status == 412 { Ok(false) } else { is_there(&answer) }
     }
 
-    /// Deletes all keys that begin with `prefix`, which is not empty, while others are served. It goes on by itself, watched or not.
+    /// Starts deleting all keys that begin with `prefix`, which must not be empty.
+    ///
+    /// The deletion runs in the background while other requests are served. It continues if the
+    /// returned [`Operation`] is dropped.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Unknown`]: it may have begun. Else nothing was deleted.
+    /// After [`ClientError::Unknown`] the deletion may have started. After any other error nothing
+    /// was deleted.
     pub async fn delete_prefix(&self, prefix: impl AsRef<[u8]>) -> Result<Operation, ClientError> {
         let prefix = percent_encode(prefix.as_ref(), NON_ALPHANUMERIC);
         let path = format!("{}?prefix={prefix}", self.path.trim_end_matches('/'));
@@ -279,37 +307,43 @@ impl Client {
         begun
     }
 
-    /// Uses no value that was read before: any may have been deleted.
+    /// Invalidates the whole near cache, after an operation that may have deleted any key.
     pub(super) fn forget_near(&self) {
         if let Some(near) = &self.inner.near {
             near.clear();
         }
     }
 
-    /// Adds `by` to a number, which begins at 0, once the result is awaited; the sum. What the number begins with, and how long it lives, can be said before.
+    /// Adds `by` to a counter when awaited, and returns the new value.
+    ///
+    /// A missing counter starts at 0. Use the methods of [`Incr`] to set its initial value and time
+    /// to live.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Refused`]: the value is no integer, or the sum has more than 64 bits. [`ClientError::Unknown`]: it may have been added.
+    /// - [`ClientError::Refused`] if the value is not an integer or the result overflows 64 bits.
+    /// - [`ClientError::Unknown`] if the increment may or may not have been applied.
     pub fn incr<'a>(&'a self, key: &'a (impl AsRef<[u8]> + ?Sized), by: i64) -> Incr<'a> {
         Incr { client: self, key: key.as_ref(), by, initial: 0, ttl: None }
     }
 
-    /// Lets an entry live so long from now on; whether there is one.
+    /// Sets the time to live of `key` to `ttl` from now. Returns whether the key exists.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Unknown`]: it may do so. Else nothing has changed.
+    /// After [`ClientError::Unknown`] the time to live may have changed. After any other error it
+    /// did not.
     pub async fn touch(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, ClientError> {
         let request = Request::on(&self.path, key.as_ref(), Ask::Touch(ttl));
         is_there(&self.inner.exchange(&request).await?)
     }
 
-    /// Appends bytes to a value, which begins empty.
+    /// Appends `more` to the value of `key`, creating the key if it is missing.
     ///
     /// # Errors
     ///
-    /// [`ClientError::Unknown`]: they may have been appended. Else nothing was.
+    /// After [`ClientError::Unknown`] the bytes may have been appended. After any other error they
+    /// were not.
     pub async fn append(
         &self,
         key: impl AsRef<[u8]>,
@@ -319,14 +353,15 @@ impl Client {
         done(self.inner.exchange(&request).await?).map(drop)
     }
 
-    /// The keys that begin with `prefix`; those that are there throughout come at least once.
+    /// Lists the keys that begin with `prefix`. Every key that exists throughout the listing is
+    /// returned at least once.
     #[must_use]
     pub fn keys(&self, prefix: impl AsRef<[u8]>) -> Keys<'_> {
         let prefix = percent_encode(prefix.as_ref(), NON_ALPHANUMERIC).to_string();
         Keys { client: self, prefix, cursor: Some("0".to_owned()) }
     }
 
-    /// Has many requests answered, each by itself; they are sent together.
+    /// Executes independent requests, pipelined in batches, and returns their results in order.
     async fn exchange_many<'r>(
         &self,
         requests: impl Iterator<Item = Request<'r>>,
@@ -359,22 +394,22 @@ impl Client {
     }
 }
 
-/// An answer that says that it was done.
+/// Passes a successful response through and converts any other into an error.
 pub(super) fn done(answer: Answer) -> Result<Answer, ClientError> {
     if answer.status < 300 { Ok(answer) } else { Err(refused(&answer)) }
 }
 
-/// So many seconds, if they are not over.
+/// Converts seconds to a duration, clamping negative values to zero.
 fn secs(secs: i64) -> Duration {
     Duration::from_secs(u64::try_from(secs).unwrap_or(0))
 }
 
-/// The value that an answer brings; `None`: the key has none.
+/// Returns the value in a response, or `None` if the key is missing.
 fn value_of(answer: Answer) -> Result<Option<Bytes>, ClientError> {
     Ok(if is_there(&answer)? { answer.into_value() } else { None })
 }
 
-/// Whether the key had a value.
+/// Returns whether the response indicates that the key existed.
 fn is_there(answer: &Answer) -> Result<bool, ClientError> {
     match answer.status {
         200..=299 => Ok(true),

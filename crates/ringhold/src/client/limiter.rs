@@ -1,6 +1,7 @@
-//! Bounds how many requests of one client are under way.
+//! Limits the number of requests that one client has in flight.
 //!
-//! Nearly all only count themselves. Who finds half of the most there queues for the other half, first come, first served.
+//! Up to half of the limit, a request only increments an atomic counter. Beyond that, requests
+//! queue first come, first served on a semaphore that holds the other half.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -8,21 +9,22 @@ use std::time::Duration;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::timeout;
 
-/// The most requests that are under way.
+/// Maximum number of requests in flight.
 const MOST: usize = 4096;
 
-/// The places for them.
+/// The limiter of one client.
 #[derive(Debug)]
 pub(super) struct Turns {
     counted: AtomicUsize,
     queue: Semaphore,
 }
 
-/// A place, or some, until this is dropped.
+/// Permission for one or more requests to be in flight. Released on drop.
 #[derive(Debug)]
 pub(super) enum Turn<'a> {
     Counted(&'a AtomicUsize),
-    /// `None` never comes: the queue is not closed.
+    /// Acquired from the semaphore. The permit is never `None`, because the semaphore is never
+    /// closed.
     Queued {
         _permit: Option<SemaphorePermit<'a>>,
     },
@@ -33,7 +35,7 @@ impl Turns {
         Self { counted: AtomicUsize::new(0), queue: Semaphore::const_new(MOST / 2) }
     }
 
-    /// Waits for a place, so long at most; `None`: there was none.
+    /// Acquires a permit for one request. Returns `None` if `within` elapses first.
     pub(super) async fn next(&self, within: Duration) -> Option<Turn<'_>> {
         if self.counted.fetch_add(1, Ordering::Relaxed) < MOST / 2 {
             return Some(Turn::Counted(&self.counted));
@@ -42,7 +44,8 @@ impl Turns {
         self.queued(1, within).await
     }
 
-    /// Waits for so many places in the queue, which are a quarter of the most, or fewer; so long at most.
+    /// Acquires `count` permits from the semaphore, at most a quarter of the limit. Returns `None`
+    /// if `within` elapses first.
     pub(super) async fn queued(&self, count: u32, within: Duration) -> Option<Turn<'_>> {
         let permit = self.queue.acquire_many(count);
         let permit = Box::pin(timeout(within, permit)).await.ok()?;
@@ -51,7 +54,7 @@ impl Turns {
 }
 
 impl Turn<'_> {
-    /// Whether it may have taken a while.
+    /// Returns whether acquiring the permit may have taken time.
     pub(super) const fn was_waited_for(&self) -> bool {
         matches!(self, Self::Queued { .. })
     }

@@ -1,4 +1,4 @@
-//! Requests to a node in this process: its own code serves them, and there is no connection between.
+//! Serves a client's requests directly on an in-process node, without a connection.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -25,16 +25,16 @@ use super::response::Answer;
 use crate::http::{Answered, Local};
 use crate::shared::Shared;
 
-/// The most requests that are under way, those that nobody waits for any longer included.
+/// Maximum number of requests in flight, including canceled ones.
 pub(super) const UNDER_WAY_MAX: usize = 16 * 1024;
-/// Why a node that was stopped answers nothing.
+/// The error text for requests to a stopped node.
 pub(super) const STOPPED: &str = "the node in this process has stopped";
 
-/// The value of a key of the default namespace, or that it has none, if that can be told at once: this node decides about the key, and nothing is
-/// special about the entry.
+/// Reads a key of the default namespace without waiting. Returns the outer `None` unless this node
+/// is the key's primary and the entry needs no special handling.
 pub(super) fn tell(local: &Local, key: &[u8]) -> Option<Option<Bytes>> {
     let Shared { shards, node, .. } = &*local.shared;
-    // What no key can be is refused like anywhere else.
+    // Leave invalid keys to the normal path, which rejects them with the usual error.
     if is_stopped(local) || key.is_empty() || key.len() > KEY_LEN_MAX {
         return None;
     }
@@ -60,7 +60,7 @@ pub(super) fn tell(local: &Local, key: &[u8]) -> Option<Option<Bytes>> {
     Some(value)
 }
 
-/// Where the nodes are that have a slot, its primary first.
+/// Returns the HTTP addresses of a slot's owners, primary first.
 pub(super) fn locate(local: &Local, slot: Slot) -> Vec<String> {
     let Some(view) = local.shared.board.view() else { return Vec::new() };
     let config = view.map.slot(slot);
@@ -73,12 +73,12 @@ pub(super) fn locate(local: &Local, slot: Slot) -> Vec<String> {
     owners.filter_map(address).collect()
 }
 
-/// Whether the node answers nothing any more.
+/// Returns whether the node has stopped accepting requests.
 pub(super) fn is_stopped(local: &Local) -> bool {
     local.shared.node.process.is_draining.load(Relaxed)
 }
 
-/// Has the node serve a request on a key; who waits is told when that has taken longer than `patience`.
+/// Executes a key request on the node. The caller is notified if it takes longer than `patience`.
 pub(super) fn ask(
     local: &Arc<Local>,
     request: &Request<'_>,
@@ -94,7 +94,7 @@ pub(super) fn ask(
         answers.answer(read(served.take(), kind));
         return reply;
     }
-    // Others have the key, or are to have a copy first.
+    // The request was forwarded to another node, or is waiting for replication.
     tokio::spawn(async move {
         let mut end = std::pin::pin!(served.end());
         let answered = match timeout(patience, &mut end).await {
@@ -109,7 +109,7 @@ pub(super) fn ask(
     reply
 }
 
-/// Reads an answer, whose body has the length that its head says.
+/// Parses the node's HTTP output into a response, copying in any large values.
 fn read(Answered { bytes, large }: Answered, kind: Kind) -> Result<Answer, Broken> {
     let broken = |why: &str| Broken::Silence(why.into());
     let head = Decoder::new().decode(&bytes, Asked::Other);

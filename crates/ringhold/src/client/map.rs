@@ -1,4 +1,4 @@
-//! How a client learns who is there, and who has what.
+//! Fetches the cluster map and keeps a client's routes up to date.
 
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -20,16 +20,18 @@ use super::pool::Sent;
 use super::request::Request;
 use super::{ClientError, Inner, Routes, Tried, refused};
 
-/// How long a node is asked to wait for a newer map.
+/// Query parameters that make a node wait for a newer map (long polling).
 const WAIT: &str = "&wait=20s&after=";
-/// How long one may take to answer who is asked for the map that it has.
+/// Timeout for fetching a node's current map.
 pub(super) const PATIENCE: Duration = Duration::from_secs(2);
-/// Between two questions when something is wrong.
+/// Delay between attempts after a failure.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
-/// After a map was asked for because something is wrong, that is no reason for so long.
+/// Minimum interval between map refreshes that request failures trigger.
 const CALM: Duration = Duration::from_secs(1);
 
-/// Asks a node for its map: the one after `after`, if that is given, which may take a while. Connections to nodes among `known`, seeds and others, are kept.
+/// Fetches a node's map. With `after`, long-polls for a map with a higher index.
+///
+/// Reuses the endpoints in `seeds` and `known`, so that their connections stay open.
 pub(super) async fn fetch(
     link: &Arc<Link>,
     after: Option<u64>,
@@ -58,13 +60,13 @@ pub(super) async fn fetch(
     read().map_err(|why| ClientError::Incompatible { node: link.authority.to_string(), why })
 }
 
-/// The first address that is no file's.
+/// Returns the first address that is not a Unix socket.
 fn address_of(addresses: &Value) -> Option<&str> {
     let mut addresses = addresses.as_array()?.iter().filter_map(Value::as_str);
     addresses.find(|address| !address.starts_with("unix:"))
 }
 
-/// What a map says.
+/// Builds the routes from a JSON map.
 fn routes_of(
     map: &Value,
     (seeds, known): (&[Arc<Link>], &[Arc<Link>]),
@@ -91,10 +93,11 @@ fn routes_of(
         }));
         ids.push(node["id"].as_u64().ok_or("a node has no id")?);
     }
-    // What a node announces may be out of this client's reach: then those that were named are all there is.
+    // Keep the seeds as a fallback, because the announced addresses may be unreachable from this
+    // client.
     for seed in seeds {
         if !links.iter().any(|link| link.authority == seed.authority) {
-            // Of these nobody tells where they speak RESP.
+            // The map gives no RESP address for a seed that it does not list.
             speaks(seed, None);
             links.push(Arc::clone(seed));
         }
@@ -125,10 +128,11 @@ fn routes_of(
     Ok(Routes { cluster, idx, table, links })
 }
 
-/// Keeps a client's routes up to date, for as long as there is a client: one node after the other is asked to tell the next map as soon as there is one.
+/// Keeps a client's routes up to date until the client is dropped, by long-polling the nodes in
+/// turn for the next map.
 pub(super) async fn follow(client: Weak<Inner>) {
     let mut turn = 0usize;
-    // Since a node of the cluster answered.
+    // Number of consecutive maps that came from a different cluster.
     let mut strangers = 0usize;
     let mut is_trouble = false;
     let mut calm_from = Instant::now();
@@ -145,7 +149,7 @@ pub(super) async fn follow(client: Weak<Inner>) {
         } else {
             let next = pin!(fetch(link, Some(routes.idx), known, &access));
             let troubled = pin!(async {
-                // Where something is always wrong the map is not asked for all the time.
+                // Rate-limit refreshes, so that persistent failures do not cause constant polling.
                 sleep_until(calm_from).await;
                 trouble.notified().await;
             });
@@ -156,7 +160,8 @@ pub(super) async fn follow(client: Weak<Inner>) {
             let is_ours = routes.cluster.is_empty() || found.cluster == routes.cluster;
             strangers = if is_ours { 0 } else { strangers + 1 };
             let Some(inner) = client.upgrade() else { return };
-            // All nodes may have been started anew, as another cluster. One alone is a stranger at the address of one of ours.
+            // Adopt another cluster's map only if every node serves one, which means that the
+            // cluster was recreated. A single such node has merely taken over an address.
             is_news = (is_ours && found.idx > routes.idx) || strangers > routes.links.len();
             is_answered = true;
             if is_news {
@@ -173,7 +178,7 @@ pub(super) async fn follow(client: Weak<Inner>) {
     }
 }
 
-/// The output of `future`, unless `event` comes first.
+/// Returns the output of `future`, or `None` if `event` completes first.
 async fn unless<T>(
     mut future: std::pin::Pin<&mut impl Future<Output = T>>,
     mut event: std::pin::Pin<&mut impl Future<Output = ()>>,

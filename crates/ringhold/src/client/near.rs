@@ -1,10 +1,13 @@
-//! Values that a client keeps, so that popular keys are read without a request.
+//! The near cache: values kept in the client, so that popular keys are read without a request.
 //!
-//! A value is used while it is certain that it was the newest less than `max_staleness` ago: since the request was sent that read it, or the last question to its node that was
-//! answered without naming it ([`super::invalidation`], [`Freshness`]). So no news has to arrive for a value to end: whatever becomes of nodes and connections, whoever is told one is told
-//! what was overwritten less than `max_staleness` ago, if at all. What this client writes itself it reads at once.
+//! A value is served only while it is known to have been current less than `max_staleness` ago. Its
+//! age counts from the send time of the read that fetched it, or of the last invalidation poll that
+//! did not list it ([`super::invalidation`], [`Freshness`]). A value therefore expires without any
+//! message arriving, and the staleness bound holds even if nodes or connections fail. The client
+//! sees its own writes immediately.
 //!
-//! All times are by this machine's clock: while a virtual machine is paused that stands still, and so does the age of what is kept.
+//! Ages are measured by this machine's clock. That clock stops while a virtual machine is paused,
+//! so cached values do not age during the pause.
 
 use std::fmt;
 use std::hash::Hash;
@@ -22,46 +25,48 @@ use tokio::sync::Notify;
 
 use crate::clock::boot_time;
 
-/// What all kept values take when nothing else is said, in bytes.
+/// Default capacity of the near cache, in bytes.
 pub(super) const BYTES: u64 = 16 << 20;
-/// What an entry takes beside its key and value.
+/// Bytes charged per entry in addition to its key and value.
 const OVERHEAD: u64 = 128;
-/// Between two questions about changes, at least and at most.
+/// Minimum and maximum interval between invalidation polls.
 const PERIOD_MIN: Duration = Duration::from_millis(20);
 const PERIOD_MAX: Duration = Duration::from_secs(1);
-/// So many questions are asked within `max_staleness`: one may be late, or lost.
+/// Number of polls per `max_staleness`, so that one can be late or lost.
 const PERIODS: u32 = 3;
 
-/// Which keys are kept, and for how long.
+/// Selects the keys to cache and their staleness bound.
 #[derive(Clone, Debug)]
 pub(super) struct Rule {
-    /// The path of the keys of a namespace; `None`: of any.
+    /// The namespace's path prefix. `None` matches every namespace.
     pub(super) path: Option<Box<str>>,
     pub(super) prefix: Box<[u8]>,
     pub(super) max_staleness: Duration,
 }
 
-/// How often values were kept: see [`ClientBuilder::near`](super::ClientBuilder::near).
+/// Near cache statistics. See [`ClientBuilder::near`](super::ClientBuilder::near).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NearStats {
-    /// Reads that took no request.
+    /// Number of reads served without a request.
     pub hits: u64,
-    /// Reads of keys that may be kept, which took one.
+    /// Number of reads of cacheable keys that needed a request.
     pub misses: u64,
-    /// Kept values that were asked for and not used, since their keys had been written to, or may have been.
+    /// Number of cached values discarded on read because their key was, or may have been, written.
     pub invalidations: u64,
-    /// How often all that was kept of a node's keys was forgotten: it did not know any more what had changed.
+    /// Number of times that all values from a node were discarded because the node could no longer
+    /// list its changes.
     pub flushes: u64,
-    /// How long ago the values of `hits` were the newest for certain, on average.
+    /// Mean age of the values served as `hits`. A value's age is the time since it was last known
+    /// to be current.
     pub staleness_mean: Duration,
-    /// The longest that it ever was.
+    /// Maximum age of any value served.
     pub staleness_max: Duration,
-    /// The bytes that are kept.
+    /// Current size of the near cache, in bytes.
     pub bytes: u64,
 }
 
-/// The counters behind it; times in nanoseconds.
+/// The counters behind [`NearStats`]. Times are in nanoseconds.
 #[derive(Debug, Default)]
 struct Counters {
     hits: AtomicU64,
@@ -72,7 +77,7 @@ struct Counters {
     staleness_max: AtomicU64,
 }
 
-/// A key: the path of its namespace, and itself.
+/// A cache key: the namespace's path prefix and the key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Place(Arc<str>, Box<[u8]>);
 
@@ -101,15 +106,15 @@ impl Weighter<Place, Kept> for Weight {
     }
 }
 
-/// The values.
+/// A client's near cache.
 pub(super) struct Near {
     rules: Vec<Rule>,
     kept: Cache<Place, Kept, Weight>,
     freshness: Freshness,
     counters: Counters,
-    /// Nobody has read for a while, so no node is asked what has changed.
+    /// Whether invalidation polling is suspended because there have been no recent reads.
     is_idle: AtomicBool,
-    /// That somebody reads, or that the client is gone.
+    /// Notified when reads resume or the client is dropped.
     pub(super) woken: Arc<Notify>,
 }
 
@@ -120,7 +125,7 @@ impl fmt::Debug for Near {
 }
 
 impl Near {
-    /// Keeps what these rules are about, if there are any, in so many bytes.
+    /// Creates a near cache with a capacity of `bytes`, or `None` if there are no rules.
     pub(super) fn new(rules: &[Rule], bytes: u64) -> Option<Self> {
         if rules.is_empty() {
             return None;
@@ -152,7 +157,8 @@ impl Near {
         }
     }
 
-    /// A value that is kept, or what is to be given back with the one that is read now; neither for other keys.
+    /// Returns the cached value on a hit. On a miss, returns the token to pass to [`Near::keep`]
+    /// with the fetched value, or `None` if the key is not cacheable.
     pub(super) fn get(&self, (path, key): (&str, &[u8])) -> Result<Option<Bytes>, Option<Reading>> {
         let is_about = |rule: &&Rule| {
             key.starts_with(&rule.prefix) && rule.path.as_deref().is_none_or(|of| of == path)
@@ -170,7 +176,7 @@ impl Near {
                 }
                 Some(_) => {}
                 None => {
-                    // Once only, as far as it is counted.
+                    // Count the invalidation only in the thread that removes the entry.
                     if self.kept.remove(&PlaceRef(path, key)).is_some() {
                         counters.invalidations.fetch_add(1, Ordering::Relaxed);
                     }
@@ -181,7 +187,7 @@ impl Near {
         Err(Some(self.freshness.read(key, now)))
     }
 
-    /// Keeps a value that was read.
+    /// Caches a value that was read from a node.
     pub(super) fn keep(
         &self,
         (path, key): (&Arc<str>, &[u8]),
@@ -192,34 +198,36 @@ impl Near {
         self.kept.insert(Place(Arc::clone(path), key.into()), kept);
     }
 
-    /// Notes a write, until what is returned is dropped.
+    /// Marks a write to `key` as in progress until the returned guard is dropped.
     pub(super) fn write(&self, key: &[u8]) -> Writing<'_> {
         self.freshness.write(key)
     }
 
-    /// Uses nothing that was read before: many keys are deleted.
+    /// Invalidates all cached values.
     pub(super) fn clear(&self) {
         self.freshness.forget();
     }
 
-    /// How often nodes are to be asked what has changed; `None`: no value is kept for long enough to be worth it.
+    /// Returns the invalidation polling interval, or `None` if every staleness bound is too short
+    /// to benefit from polling.
     pub(super) fn period(&self) -> Option<Duration> {
         let times = self.rules.iter().map(|rule| rule.max_staleness / PERIODS);
         Some(times.filter(|time| *time >= PERIOD_MIN / 2).min()?.clamp(PERIOD_MIN, PERIOD_MAX))
     }
 
-    /// How many reads there were of what may be kept.
+    /// Returns the number of reads of cacheable keys.
     pub(super) fn reads(&self) -> u64 {
         let Counters { hits, misses, .. } = &self.counters;
         hits.load(Ordering::Relaxed).wrapping_add(misses.load(Ordering::Relaxed))
     }
 
-    /// Has the next read wake those who wait for `woken`.
+    /// Marks the cache as idle, so that the next read notifies `woken`.
     pub(super) fn rest(&self) {
         self.is_idle.store(true, Ordering::Release);
     }
 
-    /// Takes what a node answers to the question that was sent at `asked`, and whether it had answered one before.
+    /// Applies the response to a poll that was sent at `asked`. `is_first` marks the first response
+    /// from that node.
     pub(super) fn learn(&self, asked: Instant, news: &Invalidations, is_first: bool) {
         self.freshness.learn(asked, news);
         if news.is_gap && !is_first {

@@ -1,6 +1,7 @@
-//! Where an answer is put for the one who waits for it.
+//! A one-shot channel that delivers a response to the waiting caller.
 //!
-//! Who waits can also be told that the answer is late, and goes on waiting: so no request needs a timer of its own.
+//! The channel can also signal that the response is late, after which the caller keeps waiting. No
+//! request therefore needs its own timer.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,32 +11,32 @@ use tokio::sync::oneshot::{Receiver, Sender, channel};
 use super::connection::Broken;
 use super::response::Answer;
 
-/// What is heard.
+/// An event that the waiting caller receives.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// The end: the answer, or why there is none.
+    /// The final result: a response, or the reason why there is none.
     Over(Result<Answer, Broken>),
-    /// There is none yet, though the patience that the request came with is at its end.
+    /// The request's lateness threshold has passed without a response.
     Late,
 }
 
-/// What is told.
+/// A message on the underlying channel.
 #[derive(Debug)]
 enum Told {
     Over(Result<Answer, Broken>),
-    /// The answer is late, and comes here.
+    /// The response is late and will arrive on this new channel.
     Late(Receiver<Self>),
 }
 
-/// The side that waits. It is not polled any more once it has heard [`Event::Over`].
+/// The receiving half. It must not be polled after it has returned [`Event::Over`].
 #[derive(Debug)]
 pub(super) struct Reply(Receiver<Told>);
 
-/// The side that answers.
+/// The sending half.
 #[derive(Debug)]
 pub(super) struct Answers(Sender<Told>);
 
-/// Both sides.
+/// Creates a channel.
 pub(super) fn reply() -> (Answers, Reply) {
     let (answers, reply) = channel();
     (Answers(answers), Reply(reply))
@@ -43,7 +44,7 @@ pub(super) fn reply() -> (Answers, Reply) {
 
 impl Answers {
     pub(super) fn answer(self, result: Result<Answer, Broken>) {
-        // Perhaps nobody waits any longer.
+        // The caller may have stopped waiting.
         drop(self.0.send(Told::Over(result)));
     }
 
@@ -53,14 +54,14 @@ impl Answers {
         drop(before.send(Told::Late(reply)));
     }
 
-    /// Whether nobody waits any longer.
+    /// Returns whether the receiver was dropped.
     pub(super) fn is_left(&self) -> bool {
         self.0.is_closed()
     }
 }
 
 impl Reply {
-    /// The end, however late.
+    /// Waits for the final result, ignoring lateness signals.
     pub(super) async fn over(mut self) -> Result<Answer, Broken> {
         loop {
             if let Event::Over(result) = (&mut self).await {
@@ -82,10 +83,10 @@ impl Future for &mut Reply {
                 Poll::Ready(Ok(Told::Over(result))) => return Poll::Ready(Event::Over(result)),
                 Poll::Ready(Ok(Told::Late(next))) => {
                     *reply = next;
-                    // Unless the answer is there by now.
+                    // Poll again first, since the response may have arrived as well.
                     late = Poll::Ready(Event::Late);
                 }
-                // Only a runtime that ends drops who has not answered.
+                // A sender is dropped without sending only when the runtime shuts down.
                 Poll::Ready(Err(_)) => {
                     let why = "the client's runtime has ended".into();
                     return Poll::Ready(Event::Over(Err(Broken::Silence(why))));

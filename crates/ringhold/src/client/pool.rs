@@ -1,4 +1,4 @@
-//! A client's connections to one address, in one protocol.
+//! A client's pool of connections to one address, for one protocol.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,30 +12,36 @@ use super::connection::{Broken, Language, NotSent, Pipe, connect};
 use super::oneshot::{Reply, reply};
 use super::request::Request;
 
-/// Connections for requests that are answered at once: a node spreads connections over its threads.
+/// Number of shared connections. A node spreads connections over its threads, so several are needed
+/// to use them.
 const PIPES: usize = 4;
-/// A connection for which so many requests wait is busy: the next one takes part. With twice as many, node and client wait for each other: 0.58 × the
-/// throughput of the load generator in a run of `cargo xtask bench library`, and 0.92 × with these.
+/// Number of pending requests at which a connection is busy and the next one is used.
+///
+/// With twice this value, the node and the client wait for each other. `cargo xtask bench library`
+/// then reached 0.58 times the load generator's throughput, compared with 0.92 times.
 const BUSY: usize = 32;
-/// The most requests that wait for one, those that nobody waits for any longer included.
+/// Maximum number of pending requests per connection, including canceled ones.
 const FULL: usize = 16 * 1024;
-/// One that a request has for itself.
+/// Maximum number of pending requests on a dedicated connection.
 const ALONE: usize = 1;
-/// How exactly the patience of a request is kept: 17 ms, as the logarithm of nanoseconds. Who is silent for 360 beats is given up: a node answers within its `ack_timeout`, 5 s, whatever happens.
+/// Timer tick of a shared connection, as log2 of nanoseconds (17 ms). A connection that is
+/// unresponsive for 360 ticks is closed, since a node always responds within its `ack_timeout` of 5
+/// s.
 const BEAT_LOG2: u32 = 24;
-/// The same for requests that the node may hold, for 60 s at most: 268 ms.
+/// Timer tick of a dedicated connection (268 ms), whose request a node may hold open for up to 60
+/// s.
 const HELD_BEAT_LOG2: u32 = 28;
-/// Idle connections for such requests that are kept.
+/// Maximum number of idle dedicated connections to keep.
 const SPARE_MAX: usize = 8;
-/// Between two attempts to reach a node again: at first, and at most.
+/// Initial and maximum backoff between reconnection attempts.
 const REVIVE_MIN: Duration = Duration::from_millis(50);
 const REVIVE_MAX: Duration = Duration::from_secs(2);
 
-/// Whether a node could be reached when that was tried last.
+/// The result of the last attempt to connect to an address.
 #[derive(Debug, Default)]
 struct Reach {
     is_down: AtomicBool,
-    /// Why it could not.
+    /// The cause of the last failure.
     why: Mutex<Option<Arc<str>>>,
 }
 
@@ -43,12 +49,13 @@ struct Reach {
 #[derive(Debug)]
 pub(super) struct Sent {
     pub(super) reply: Reply,
-    /// The connection that it has for itself. It ends with this, unless it is given back after the answer: [`Lane::give_back`].
+    /// The request's dedicated connection, if any. It closes on drop, unless it is returned with
+    /// [`Lane::give_back`] after the response.
     pub(super) pipe: Option<Pipe>,
 }
 
 impl Sent {
-    /// What was not sent, for this reason.
+    /// Creates an attempt that has already failed without being sent.
     pub(super) fn not_asked(why: Arc<str>) -> Self {
         let (answers, reply) = reply();
         answers.answer(Err(Broken::NotAsked(why)));
@@ -56,13 +63,13 @@ impl Sent {
     }
 }
 
-/// The connections. They come about when they are needed.
+/// A pool of connections, which are opened on demand.
 pub(super) struct Lane {
-    /// `HOST:PORT`
+    /// The address, as `HOST:PORT`.
     pub(super) authority: Arc<str>,
     pub(super) language: Language,
     pipes: [Pipe; PIPES],
-    /// The one of them that took a request last, which is the first to be tried.
+    /// Index of the most recently used connection, which is tried first.
     latest: AtomicUsize,
     spare: Mutex<Vec<Pipe>>,
     reach: Arc<Reach>,
@@ -80,21 +87,22 @@ impl Lane {
         }
     }
 
-    /// Whether the address could be reached when that was tried last.
+    /// Returns whether the last connection attempt succeeded.
     pub(super) fn is_up(&self) -> bool {
         !self.reach.is_down.load(Ordering::Relaxed)
     }
 
-    /// Why it could not be reached, if so.
+    /// Returns the reason why the address is unreachable, if it is.
     pub(super) fn why_down(&self) -> Option<Arc<str>> {
         if self.is_up() { None } else { self.reach.why.lock().clone() }
     }
 
-    /// Has a request sent, whose answer is late after `patience`: on a connection that it shares with others, or on one of its own if the node may hold it.
+    /// Sends a request whose response counts as late after `patience`. Uses a shared connection, or
+    /// a dedicated one if the node may hold the request open.
     ///
     /// # Errors
     ///
-    /// Nothing is sent, for this reason.
+    /// Returns the reason if the request was not sent.
     pub(super) fn ask(
         &self,
         request: &Request<'_>,
@@ -104,7 +112,9 @@ impl Lane {
         if request.is_held {
             return self.ask_alone(request, patience);
         }
-        // The one that was used last is used until it is busy, so that many small requests take one system call while they are few; else as slots are, which fall to the node's threads alike.
+        // Stay on one connection until it is busy, so that under light load small requests share
+        // system calls. If all are busy, choose by slot, which spreads requests evenly over the
+        // node's threads.
         let latest = self.latest.load(Ordering::Relaxed);
         for idx in (latest..PIPES).chain(0..latest) {
             if let Ok(reply) = self.ask_at(&self.pipes[idx], request, (patience, BUSY)) {
@@ -122,7 +132,7 @@ impl Lane {
         }
     }
 
-    /// Asks on a connection, which is opened before if it is not open.
+    /// Sends a request on `pipe`, opening it first if necessary.
     fn ask_at(
         &self,
         pipe: &Pipe,
@@ -148,7 +158,7 @@ impl Lane {
         }
     }
 
-    /// Keeps the connection that a request had for itself and that was answered.
+    /// Returns a dedicated connection to the pool after its response has arrived.
     pub(super) fn give_back(&self, pipe: Option<Pipe>) {
         let Some(pipe) = pipe else { return };
         let mut spare = self.spare.lock();
@@ -171,7 +181,8 @@ impl Lane {
     }
 }
 
-/// Tries to reach a node until it is there, or nobody needs it any longer: requests go elsewhere meanwhile.
+/// Retries connecting, with backoff, until the node is reachable or the pool is dropped. Requests
+/// go to other nodes meanwhile.
 async fn revive(authority: Arc<str>, reach: Arc<Reach>) {
     let mut wait = REVIVE_MIN;
     while reach.is_down.load(Ordering::Relaxed) && Arc::strong_count(&reach) > 1 {

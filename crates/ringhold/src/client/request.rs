@@ -1,6 +1,7 @@
-//! Requests, whatever protocol carries them.
+//! Protocol-independent requests.
 //!
-//! What is done with a key is an [`Ask`]: `super::http` and `super::resp` each write it in their words, and read the answer. All else has words of HTTP alone.
+//! An [`Ask`] is an operation on a key. `super::http` and `super::resp` each encode it and decode
+//! its response. All other requests exist only in HTTP.
 
 use std::time::Duration;
 
@@ -8,44 +9,44 @@ use ringhold_node::client_policy::Effect;
 use ringhold_types::entry::Version;
 use ringhold_types::slot::Slot;
 
-/// When a value is stored.
+/// The condition under which a value is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
     Always,
-    /// The key has no value.
+    /// The key does not exist.
     Absent,
-    /// It has one.
+    /// The key exists.
     Present,
-    /// It has this one.
+    /// The key has this version.
     Version(Version),
 }
 
-/// A value to be stored.
+/// The parameters of a write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Put<'a> {
     pub(super) value: &'a [u8],
     pub(super) ttl: Option<Duration>,
     pub(super) stale_for: Option<Duration>,
     pub(super) condition: Condition,
-    /// Whether the answer has to tell the version.
+    /// Whether the response must include the new version.
     pub(super) is_version_wanted: bool,
-    /// Whole lines that only HTTP has: of a lease, of a content type.
+    /// Extra HTTP header lines, such as a fill lease or a content type.
     pub(super) fields: &'a str,
 }
 
-/// What is to be done with a key, or told of it.
+/// The operation that a request performs.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ask<'a> {
     Value,
-    /// The value, and whether its key is read so often that any node had better be asked, which only HTTP tells.
+    /// Reads the value and whether the key is hot, in which case any node can serve it. HTTP only.
     ValueAndHeat,
-    /// The value, its version and how long it lives.
+    /// Reads the value, its version and its time to live.
     Entry,
     Put(Put<'a>),
     Delete,
-    /// Delete it if it is of this version.
+    /// Deletes the key if it has this version.
     DeleteVersion(Version),
-    /// Add to a number; one that is missing begins with `initial`, and lives for `ttl`.
+    /// Increments a counter. A missing counter starts at `initial` and expires after `ttl`.
     Add {
         by: i64,
         initial: i64,
@@ -53,20 +54,20 @@ pub(super) enum Ask<'a> {
     },
     Touch(Duration),
     Append(&'a [u8]),
-    /// What only HTTP has words for; it need not be about a key.
+    /// An HTTP-only request, with or without a key.
     Other(Words<'a>),
 }
 
-/// A request in the words of HTTP. The texts have no line breaks but where it is said.
+/// The parts of a raw HTTP request. Only `fields` may contain line breaks.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Words<'a> {
     pub(super) method: &'static str,
-    /// What follows the path: a verb, a query.
+    /// The verb or query string that follows the path.
     pub(super) rest: &'a str,
-    /// Whole lines.
+    /// Header lines, each ending in CRLF.
     pub(super) fields: &'a str,
     pub(super) body: Option<&'a [u8]>,
-    /// Whether the head of the answer is wanted.
+    /// Whether to keep the response headers.
     pub(super) is_head_kept: bool,
 }
 
@@ -76,7 +77,7 @@ impl Words<'_> {
     }
 }
 
-/// What an answer is to: it says how that is read.
+/// The type of a request, which determines how its response is decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Value,
@@ -91,22 +92,22 @@ pub(super) enum Kind {
     Other { is_head_kept: bool },
 }
 
-/// A request.
+/// A request to a node.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Request<'a> {
     pub(super) effect: Effect,
-    /// What stands before the key, or the whole path.
+    /// The path before the key, or the whole path if there is no key.
     pub(super) path: &'a str,
     pub(super) key: Option<&'a [u8]>,
     pub(super) ask: Ask<'a>,
-    /// Whether the node may hold it for a while: it has a connection of its own then.
+    /// Whether the node may hold the request open. Such a request gets a dedicated connection.
     pub(super) is_held: bool,
-    /// Addresses of a node that is not to be asked.
+    /// Addresses of a node that must not receive this request.
     pub(super) avoid: &'a [String],
 }
 
 impl<'a> Request<'a> {
-    /// One about a key of the namespace with this path.
+    /// Creates a request on `key` in the namespace with the prefix `path`.
     pub(super) const fn on(path: &'a str, key: &'a [u8], ask: Ask<'a>) -> Self {
         let effect = match ask {
             Ask::Value | Ask::ValueAndHeat | Ask::Entry => Effect::Read,
@@ -121,19 +122,19 @@ impl<'a> Request<'a> {
         Self { effect, path, key: Some(key), ask, is_held: false, avoid: &[] }
     }
 
-    /// One about no key that only reads.
+    /// Creates a read-only request without a key.
     pub(super) const fn read(path: &'a str, rest: &'a str) -> Self {
         let ask = Ask::Other(Words { rest, ..Words::of("GET") });
         Self { effect: Effect::Read, path, key: None, ask, is_held: false, avoid: &[] }
     }
 
-    /// One about no key that may change something.
+    /// Creates a request without a key that may change state.
     pub(super) const fn write(path: &'a str, words: Words<'a>) -> Self {
         let ask = Ask::Other(words);
         Self { effect: Effect::Write, path, key: None, ask, is_held: false, avoid: &[] }
     }
 
-    /// The slot of its key.
+    /// Returns the slot of the request's key.
     pub(super) fn slot(&self) -> Option<Slot> {
         self.key.map(Slot::of_key)
     }

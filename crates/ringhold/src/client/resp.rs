@@ -1,6 +1,8 @@
-//! Requests and answers as bytes of RESP (the redis.io protocol specification): what is done with keys of the default namespace.
+//! Encodes requests and decodes replies in RESP (the redis.io protocol specification), for keys in
+//! the default namespace.
 //!
-//! Only words are sent that any node of ours knows on the view where each node has all keys. An answer gets the status that HTTP has for it.
+//! Only commands that every Ringhold node supports in single-server mode are sent. Each reply is
+//! mapped to the equivalent HTTP status.
 
 #[cfg(test)]
 mod tests;
@@ -20,12 +22,12 @@ use super::connection::{BODY_LEN_MAX, End, Said};
 use super::request::{Ask, Condition, Kind, Put, Request};
 use super::response::{Absence, Answer};
 
-/// The words of a request: a value with all that can be said of it has eleven.
+/// The arguments of a command. A write with every option has eleven.
 type Words<'a> = ArrayVec<Word<'a>, 12>;
-/// A value, its version and its time to live.
+/// Maximum number of elements in a reply: value, version and time to live.
 const ELEMENTS_MAX: usize = 3;
 
-/// What is sent before all else.
+/// Encodes the first command of a connection: `AUTH` if there is a password, otherwise nothing.
 pub(super) fn greeting(password: Option<&str>) -> Vec<u8> {
     let mut greeting = Vec::new();
     if let Some(password) = password {
@@ -34,7 +36,8 @@ pub(super) fn greeting(password: Option<&str>) -> Vec<u8> {
     greeting
 }
 
-/// Whether there are words for a request. What HTTP refuses and a command would not goes over HTTP too, so that both say the same.
+/// Returns whether a request can be sent over RESP. Requests that HTTP would reject but RESP would
+/// accept also go over HTTP, so that both transports behave the same.
 pub(super) fn can_say(request: &Request<'_>) -> bool {
     let is_time = |time: Option<Duration>| time.is_none_or(|time| time <= TTL_MAX);
     let is_about_key = request.path == KEYS && request.key.is_some_and(|key| !key.is_empty());
@@ -50,7 +53,7 @@ pub(super) fn can_say(request: &Request<'_>) -> bool {
         }
 }
 
-/// Appends a request for which there are words.
+/// Appends an encoded request, which must satisfy [`can_say`].
 pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     let key = request.key.unwrap_or_default();
     let name: &[u8] = match request.ask {
@@ -73,7 +76,7 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
         Ask::Add { by, initial, ttl } => {
             words.push(Word::Number(by));
             if initial != 0 || ttl.is_some() {
-                // A number that is missing becomes the sum, and one that is there keeps its end.
+                // A missing counter is set to the sum. An existing counter keeps its expiry.
                 words.extend([Word::Bytes(b"DEF"), Word::Number(initial.saturating_add(by))]);
                 time(b"PX", ttl, &mut words);
                 words.push(Word::Bytes(b"KEEPTTL"));
@@ -89,7 +92,7 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
     command_of(out, &words);
 }
 
-/// The plain command takes a shorter way through a node.
+/// Returns the command for a write. Prefers plain `SET`, which takes the node's fast path.
 const fn put_name(put: &Put<'_>) -> &'static [u8] {
     let has_version = put.is_version_wanted || matches!(put.condition, Condition::Version(_));
     if has_version || put.stale_for.is_some() { b"EXSET" } else { b"SET" }
@@ -102,7 +105,8 @@ fn put_words<'a>(put: &Put<'a>, words: &mut Words<'a>) {
         Condition::Absent => words.push(Word::Bytes(b"NX")),
         Condition::Present => words.push(Word::Bytes(b"XX")),
         Condition::Version(version) => {
-            // Where there is no value there is no version to compare, and this one would be stored.
+            // Without `XX`, a missing key would have no version to compare and the value would be
+            // stored.
             words.extend([Word::Bytes(b"XX"), Word::Bytes(b"VER"), number(version)]);
         }
     }
@@ -127,11 +131,11 @@ fn number(Version(version): Version) -> Word<'static> {
     Word::Number(i64::try_from(version).unwrap_or(i64::MAX))
 }
 
-/// Reads the answers of a connection.
+/// The RESP reply decoder of one connection.
 #[derive(Debug)]
 pub(super) struct RespDecoder {
     replies: Decoder,
-    /// Whether the answer to the greeting is still to come.
+    /// Whether the reply to the greeting is still pending.
     is_greeting: bool,
 }
 
@@ -141,7 +145,11 @@ impl RespDecoder {
         Self { replies: Decoder::new(limits), is_greeting }
     }
 
-    /// Reads the next answer, which is to a request of this `kind` unless it is to the greeting, if it is whole: how many bytes that were, and the answer. `None`: nobody has asked.
+    /// Decodes the next reply if it is complete. Returns the number of bytes consumed and the
+    /// response.
+    ///
+    /// `kind` is the type of the oldest pending request, or `None` if there is none. The reply to
+    /// the greeting yields no response.
     #[inline]
     pub(super) fn hear(
         &mut self,
@@ -153,7 +161,8 @@ impl RespDecoder {
         let Some(reply) = reply else { return Ok((0, None)) };
         let len = reply.bytes.len();
         if std::mem::take(&mut self.is_greeting) {
-            // After a wrong password each request is told that one is needed; where there is none it is not missed.
+            // Ignore a failed `AUTH`. With a wrong password each request fails by itself, and a
+            // node without passwords serves the requests anyway.
             let is_last = matches!(reply.head, Item::Error(error) if refused(error).is_last);
             return if is_last { Err(End::Parted) } else { Ok((len, None)) };
         }
@@ -162,7 +171,7 @@ impl RespDecoder {
     }
 }
 
-/// What a reply says to a request of this kind; `None`: nothing that it can be answered with.
+/// Converts a reply into a response. Returns `None` if the reply is invalid for `kind`.
 fn said(reply: &Reply<'_>, kind: Kind) -> Option<Said> {
     let answer = match (reply.head, kind) {
         (Item::Error(error), _) => {
@@ -205,7 +214,7 @@ fn entry(reply: &Reply<'_>) -> Option<Answer> {
         return None;
     };
     let end = items.next()?;
-    // What is stale from now on has a negative rest, as over HTTP.
+    // A value that becomes stale right now gets a negative TTL, as over HTTP.
     let secs = |millis: i64| millis.saturating_sub(1).div_euclid(1000);
     let ttl_s = if let Item::Integer(millis) = end { Some(secs(millis)) } else { None };
     let version = Some(Version(u64::try_from(version).ok()?));

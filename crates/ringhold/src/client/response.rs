@@ -1,4 +1,4 @@
-//! Answers, whatever protocol brought them.
+//! Protocol-independent responses.
 
 use bytes::Bytes;
 use ringhold_types::entry::Version;
@@ -6,41 +6,44 @@ use ringhold_wire::http::response::{Asked, Decoder};
 
 use super::Problem;
 
-/// Whether an empty value only remembers that there is none.
+/// Whether an empty value is a marker that caches the absence of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Absence {
     No,
     Told,
-    /// The answer does not tell: [`Ask::Entry`](super::request::Ask::Entry) does.
+    /// The response does not say. [`Ask::Entry`](super::request::Ask::Entry) resolves it.
     Unclear,
 }
 
-/// An answer, with the status that HTTP has for it.
+/// A response, with an HTTP status regardless of the protocol.
 #[derive(Debug)]
 pub(super) struct Answer {
     pub(super) status: u16,
     pub(super) absence: Absence,
-    /// Whether its key is read so often that any node had better be asked, if that was asked for.
+    /// Whether the key is hot, so that any node can serve it. Set only if requested.
     pub(super) is_hot: bool,
-    /// The version of the entry, if that was asked for.
+    /// The entry's version, if requested.
     pub(super) version: Option<Version>,
     pub(super) body: Bytes,
-    /// What few answers have: each is moved some times on its way to who waits.
+    /// Rarely used fields. They are boxed because a response is moved several times on its way to
+    /// the caller.
     pub(super) more: Option<Box<More>>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct More {
-    /// How long the entry lives still, in whole seconds, if that was asked for: negative if it is only kept while it is renewed. `None`: for ever.
+    /// Remaining time to live in whole seconds, if requested. Negative for a stale entry, and
+    /// `None` without expiry.
     pub(super) ttl_s: Option<i64>,
-    /// The answer's head, if that was asked for.
+    /// The raw response head, if requested.
     pub(super) head: Vec<u8>,
-    /// The stable name of the problem, whose details are the body; empty: the body tells it too.
+    /// The error code, in which case the body is the error detail. If empty, the body holds both as
+    /// JSON.
     pub(super) code: &'static str,
 }
 
 impl Answer {
-    /// One of which nothing else is known.
+    /// Creates an empty response with `status`.
     #[inline]
     pub(super) const fn of(status: u16) -> Self {
         Self {
@@ -53,13 +56,13 @@ impl Answer {
         }
     }
 
-    /// One that refuses, with the stable name of the problem.
+    /// Creates an error response with a stable error code.
     pub(super) fn refusal(status: u16, code: &'static str, detail: Bytes) -> Self {
         let more = Some(Box::new(More { code, ..More::default() }));
         Self { body: detail, more, ..Self::of(status) }
     }
 
-    /// One that tells how long its entry lives still, as [`More::ttl_s`] has it.
+    /// Sets the remaining time to live, as defined by [`More::ttl_s`].
     pub(super) fn with_ttl(self, ttl_s: Option<i64>) -> Self {
         let more = ttl_s.is_some().then(|| Box::new(More { ttl_s, ..More::default() }));
         Self { more, ..self }
@@ -69,19 +72,19 @@ impl Answer {
         self.more.as_ref()?.ttl_s
     }
 
-    /// The value that it brings; `None`: there is none.
+    /// Returns the value, or `None` if the key is missing or marked absent.
     pub(super) fn into_value(self) -> Option<Bytes> {
         (self.status == 200 && self.absence != Absence::Told).then_some(self.body)
     }
 
-    /// The value of a field of the head, if it is text.
+    /// Returns the value of a header, if it is present and valid UTF-8.
     pub(super) fn field(&self, name: &str) -> Option<&str> {
         let more = self.more.as_ref()?;
         let head = Decoder::new().decode(&more.head, Asked::Other).ok().flatten()?;
         head.field(name).and_then(|value| std::str::from_utf8(value).ok())
     }
 
-    /// What it says when it refuses.
+    /// Returns the problem details of an error response.
     pub(super) fn problem(&self) -> Problem {
         let code = self.more.as_ref().map_or("", |more| more.code);
         if code.is_empty() {

@@ -1,23 +1,27 @@
-//! A plain list of servers that know nothing of each other.
+//! Client-side sharding over a list of independent servers.
 
 use ringhold_ring::hashes::{Hash as _, Jump, Ketama, Rendezvous, of_bytes};
 
 use super::{Client, ClientBuilder, ClientError};
 
-/// How keys are placed on a list of servers. The figures are in docs/design/placement.md of the repository.
+/// The hash function that assigns keys to servers. See docs/design/placement.md in the repository
+/// for measurements.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HashFunc {
-    /// Points on a circle, 160 for each server: any server can come and go, and little moves. Some have a tenth more keys than others.
+    /// A hash ring with 160 points per server. Adding or removing any server moves few keys. Some
+    /// servers get about 10 % more keys than others.
     #[default]
     Ketama,
-    /// Equal shares, and no memory; only the last server of the list can go without moving most keys.
+    /// Jump consistent hash. It distributes keys evenly and needs no memory, but removing any
+    /// server except the last moves most keys.
     Jump,
-    /// Equal shares, and any server can go; the time of a look-up grows with the number of servers.
+    /// Rendezvous hashing. It distributes keys evenly and any server can be removed, but lookup
+    /// time grows with the number of servers.
     Rendezvous,
 }
 
-/// What was made of the list.
+/// The hash function's state for the current server list.
 #[derive(Clone, Debug)]
 enum Placed {
     Ketama(Ketama),
@@ -44,8 +48,10 @@ impl Placed {
     }
 }
 
-/// Servers that are no cluster, each with its part of the keys: the client alone decides which. Nothing is copied, and nothing is moved when the list changes: keys
-/// that another server has then are missing there. For nodes of a cluster take a [`Client`].
+/// A list of independent servers across which the client shards its keys.
+///
+/// The servers do not form a cluster, so nothing is replicated or migrated. When the list changes,
+/// keys that map to a different server read as missing. For a cluster, use a [`Client`] instead.
 ///
 /// # Examples
 ///
@@ -65,28 +71,30 @@ pub struct Servers {
     hash_func: HashFunc,
     settings: ClientBuilder,
     names: Vec<String>,
-    /// In the order of the names.
+    /// One client per entry of `names`, in the same order.
     clients: Vec<Client>,
     placed: Placed,
 }
 
 impl Servers {
-    /// An empty list, whose keys are placed like this; each server is asked with these settings.
+    /// Creates an empty list that places keys with `hash_func` and connects to each server with
+    /// `settings`.
     #[must_use]
     pub fn new(hash_func: HashFunc, settings: ClientBuilder) -> Self {
         let placed = Placed::new(hash_func, &[]);
         Self { hash_func, settings, names: Vec::new(), clients: Vec::new(), placed }
     }
 
-    /// Adds a server, `HOST:PORT`, at the end of the list; it may be down at the moment. One that is there already stays.
+    /// Appends a server, given as `HOST:PORT`. The server need not be running. Does nothing if it
+    /// is already in the list.
     ///
     /// # Errors
     ///
-    /// That is no address: the list stays as it was.
+    /// Fails if the address is invalid. The list is then unchanged.
     ///
     /// # Panics
     ///
-    /// Outside of a tokio runtime.
+    /// Panics if called outside a tokio runtime.
     pub fn add_server(&mut self, server: impl Into<String>) -> Result<(), ClientError> {
         let server = server.into();
         if !self.names.contains(&server) {
@@ -97,7 +105,7 @@ impl Servers {
         Ok(())
     }
 
-    /// Takes a server out of the list; whether it was there. What it has stays with it.
+    /// Removes a server and returns whether it was in the list. Its data is not migrated.
     pub fn remove_server(&mut self, server: &str) -> bool {
         let Some(idx) = self.names.iter().position(|name| name == server) else { return false };
         self.names.remove(idx);
@@ -106,23 +114,23 @@ impl Servers {
         true
     }
 
-    /// The servers, in their order.
+    /// Returns the server addresses, in list order.
     #[must_use]
     pub fn servers(&self) -> &[String] {
         &self.names
     }
 
-    /// The server of a key; `None`: the list is empty.
+    /// Returns the address of the server for `key`, or `None` if the list is empty.
     #[must_use]
     pub fn server_for_key(&self, key: impl AsRef<[u8]>) -> Option<&str> {
         self.names.get(self.placed.node_of(key.as_ref())).map(String::as_str)
     }
 
-    /// The client of the server that has a key.
+    /// Returns the client of the server for `key`.
     ///
     /// # Panics
     ///
-    /// When the list is empty.
+    /// Panics if the list is empty.
     #[must_use]
     pub fn at(&self, key: impl AsRef<[u8]>) -> &Client {
         self.clients.get(self.placed.node_of(key.as_ref())).expect("there is a server")

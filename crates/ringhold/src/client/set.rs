@@ -1,4 +1,4 @@
-//! Storing a value.
+//! The builder for writes.
 
 use std::borrow::Cow;
 use std::marker::PhantomData;
@@ -10,15 +10,15 @@ use ringhold_types::entry::Version;
 use super::request::{Ask, Condition, Put, Request};
 use super::{Client, ClientError, refused};
 
-/// The value is stored whatever is there.
+/// Marks a [`Set`] as unconditional.
 #[derive(Debug)]
 pub enum Always {}
 
-/// The value is stored if a condition holds.
+/// Marks a [`Set`] as conditional.
 #[derive(Debug)]
 pub enum Conditional {}
 
-/// A value that is to be stored: it is when this is awaited. See [`Client::set`].
+/// A pending write. It runs when awaited. See [`Client::set`].
 #[derive(Debug)]
 #[must_use = "nothing is stored before it is awaited"]
 pub struct Set<'a, If = Always> {
@@ -32,17 +32,18 @@ pub struct Set<'a, If = Always> {
 }
 
 impl<'a> Set<'a> {
-    /// Stores the value only if the key has none; else the result is `None`.
+    /// Stores the value only if the key does not exist. Otherwise the result is `None`.
     pub fn if_absent(self) -> Set<'a, Conditional> {
         self.with(Condition::Absent)
     }
 
-    /// Stores the value only if the key has one; else the result is `None`.
+    /// Stores the value only if the key exists. Otherwise the result is `None`.
     pub fn if_present(self) -> Set<'a, Conditional> {
         self.with(Condition::Present)
     }
 
-    /// Stores the value only if the entry is still of this version, as [`Client::entry`] told it (compare and swap); else the result is `None`.
+    /// Stores the value only if the key still has `version`, as returned by [`Client::entry`]
+    /// (compare-and-swap). Otherwise the result is `None`.
     pub fn if_version(self, version: Version) -> Set<'a, Conditional> {
         self.with(Condition::Version(version))
     }
@@ -54,19 +55,20 @@ impl<'a> Set<'a> {
 }
 
 impl<If> Set<'_, If> {
-    /// Lets the entry live so long, in whole milliseconds; without it as long as its namespace says: for ever, if nothing is set.
+    /// Sets the time to live, with millisecond precision. The default is the namespace's default
+    /// TTL, or no expiry if it has none.
     pub const fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = Some(ttl);
         self
     }
 
-    /// Keeps the entry readable for so long after its time to live, as a stale one.
+    /// Keeps the entry readable as stale for this long after its time to live ends.
     pub const fn stale_for(mut self, stale_for: Duration) -> Self {
         self.stale_for = Some(stale_for);
         self
     }
 
-    /// The version that was stored; `None`: the condition did not hold.
+    /// Sends the write. Returns the new version, or `None` if the condition did not hold.
     async fn send(self) -> Result<Option<Version>, ClientError> {
         let Self { client, key, value, ttl, stale_for, condition, .. } = self;
         let value = value?;
@@ -82,7 +84,7 @@ impl<If> Set<'_, If> {
     }
 }
 
-/// What is awaited.
+/// The boxed future of a request builder.
 pub(super) type Sending<'a, T> = Pin<Box<dyn Future<Output = Result<T, ClientError>> + Send + 'a>>;
 
 impl<'a> IntoFuture for Set<'a> {

@@ -1,8 +1,10 @@
-//! Chunks that have their memory before anybody writes to them.
+//! Faults in chunks before they are needed.
 //!
-//! The first write to a huge page waits until the system has found and cleared one: a tenth of a millisecond at best, and several
-//! where it has to compact its memory or to ask a hypervisor. Whoever writes has a shard locked, and others wait for it. So while
-//! the engine grows fast, as when a node gets its share of a cluster, a thread of its own makes that first write.
+//! The first write to a huge page blocks until the kernel has found and zeroed one. That takes 0.1
+//! ms at best, and several milliseconds if the kernel must compact memory or call the hypervisor.
+//! The writer holds a shard lock, so other requests wait too. While the engine grows quickly, for
+//! example when a node receives its share of a cluster, a background thread therefore performs the
+//! first write.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Mutex, OnceLock};
@@ -10,22 +12,22 @@ use std::thread::{Builder, Thread, park};
 
 use super::{BLOCKS, Blocks, CHUNK_LEN, EXPECTED, blocks, lock, system, will_be_full};
 
-/// The most chunks that wait.
+/// Maximum number of prefaulted chunks.
 pub(super) const READY_MAX: usize = 2;
-/// Who has asked for so many chunks since the last [`cool`] grows fast.
+/// Number of chunk requests since the last [`cool`] that counts as fast growth.
 pub(super) const ASKED_MIN: usize = 3;
 
-/// Who makes chunks ready; `None`: the system refused a thread.
+/// The prefault thread, or `None` if it could not be spawned.
 static THREAD: OnceLock<Option<Thread>> = OnceLock::new();
 
-/// The chunks that wait, which are in no list.
+/// The prefaulted chunks, which are in no other list.
 #[derive(Debug)]
 pub(super) struct Ahead {
     ready: [usize; READY_MAX],
     count: usize,
-    /// How often one was asked for since the last [`cool`].
+    /// Number of chunk requests since the last [`cool`].
     asked: usize,
-    /// Whether it grew fast until then.
+    /// Whether the engine was growing quickly before the last [`cool`].
     was_growing: bool,
 }
 
@@ -33,7 +35,7 @@ impl Ahead {
     pub(super) const NONE: Self =
         Self { ready: [0; READY_MAX], count: 0, asked: 0, was_growing: false };
 
-    /// A chunk that has its memory, if one waits.
+    /// Takes a prefaulted chunk, if there is one.
     pub(super) fn take(&mut self) -> Option<usize> {
         self.asked += 1;
         if let Some(Some(thread)) = THREAD.get().filter(|_| self.is_growing()) {
@@ -52,7 +54,8 @@ impl Ahead {
     }
 }
 
-/// Starts the thread when it is first of use; the allocator cannot, since that takes memory.
+/// Starts the thread when it is first needed. The allocator cannot do this itself, because spawning
+/// allocates.
 pub(super) fn start() {
     if THREAD.get().is_some() || !blocks().ahead.is_growing() {
         return;
@@ -68,7 +71,8 @@ pub(super) fn start() {
     });
 }
 
-/// Makes one chunk ready for an engine of `expected` bytes; false: none is wanted. For one thread at a time.
+/// Prefaults one chunk for an engine of `expected` bytes. Returns false if none is needed. Only one
+/// thread may call this at a time.
 pub(super) fn prepare(blocks: &Mutex<Blocks>, expected: usize) -> bool {
     let mut all = lock(blocks);
     let taken = all.counts.iter().sum::<usize>() + all.ahead.count;
@@ -86,7 +90,7 @@ pub(super) fn prepare(blocks: &Mutex<Blocks>, expected: usize) -> bool {
     true
 }
 
-/// Gives back what waits, if nothing was asked for since the last call.
+/// Releases the prefaulted chunks if none was requested since the last call.
 pub(super) fn cool(blocks: &Mutex<Blocks>) {
     let mut all = lock(blocks);
     let asked = std::mem::take(&mut all.ahead.asked);

@@ -1,4 +1,5 @@
-//! What is asked of the system: addresses, access, huge pages, and to take memory back.
+//! The allocator's system calls: reserving addresses, enabling access, advising huge pages and
+//! releasing memory.
 #![expect(unsafe_code, reason = "mapping memory and giving it back are calls of the system")]
 
 use rustix::mm::{Advice, MapFlags, MprotectFlags, ProtFlags, madvise, mmap_anonymous, mprotect};
@@ -6,16 +7,18 @@ use rustix::process::{Resource, getrlimit};
 
 use super::{CHUNK_LEN, CHUNKS_MAX, STEP};
 
-/// Of a limit on addresses (`ulimit -v`) the room is at most one in this many bytes; the rest is for everything else.
+/// Under an address space limit (`ulimit -v`), the allocator reserves at most the limit divided by
+/// this. The rest is left for other allocations.
 const LIMIT_PART: u64 = 2;
 
-/// The length of the machine's pages, in bytes.
+/// Returns the system's page size, in bytes.
 pub(super) fn page_len() -> usize {
     rustix::param::page_size()
 }
 
-/// Addresses for twice the machine's memory, and how many chunks they are; nothing is behind them until they are used.
-/// None where pages are longer than blocks.
+/// Reserves address space for twice the machine's memory, without committing any. Returns the base
+/// address and the number of chunks, or `None` if pages are larger than [`STEP`] or the reservation
+/// fails.
 pub(super) fn room(page_len: usize) -> Option<(usize, usize)> {
     if page_len > STEP {
         return None;
@@ -26,7 +29,7 @@ pub(super) fn room(page_len: usize) -> Option<(usize, usize)> {
     if let Some(limit) = getrlimit(Resource::As).current {
         chunks = chunks.min(usize::try_from(limit / LIMIT_PART).ok()? / CHUNK_LEN);
     }
-    // Others may have taken most of what the limit allows.
+    // Retry with smaller sizes, since other mappings may already use most of the limit.
     while chunks >= 16 {
         if let Some(base) = map((chunks + 1) * CHUNK_LEN) {
             return Some((base.next_multiple_of(CHUNK_LEN), chunks));
@@ -37,40 +40,42 @@ pub(super) fn room(page_len: usize) -> Option<(usize, usize)> {
 }
 
 fn map(len: usize) -> Option<usize> {
-    // Without access they are addresses and nothing else, also where the system promises no more memory than it has
+    // A mapping without access rights commits no memory, even under strict overcommit
     // (`vm.overcommit_memory` = 2).
     let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-    // SAFETY: the system chooses new addresses, which nothing else has.
+    // SAFETY: the kernel chooses a fresh range that overlaps no existing mapping.
     let mapped = unsafe { mmap_anonymous(std::ptr::null_mut(), len, ProtFlags::empty(), flags) };
     mapped.ok().map(|start| start.expose_provenance())
 }
 
-/// Makes a range of the room readable and writable; false when the system promises no more memory.
+/// Makes part of the reserved range readable and writable. Returns false if the kernel cannot
+/// commit more memory.
 pub(super) fn open(address: usize, len: usize) -> bool {
     let start = std::ptr::with_exposed_provenance_mut(address);
-    // SAFETY: the range is part of the mapping of `room`, and nothing is in it.
+    // SAFETY: the range lies in the reserved mapping and holds no data.
     unsafe { mprotect(start, len, MprotectFlags::READ | MprotectFlags::WRITE) }.is_ok()
 }
 
-/// Says whether huge pages are wanted; where there are none it makes no difference.
+/// Advises the kernel whether to use huge pages for a range. Has no effect if they are unavailable.
 pub(super) fn prefer_huge(address: usize, len: usize, is_wanted: bool) {
     let advice = if is_wanted { Advice::LinuxHugepage } else { Advice::LinuxNoHugepage };
     let start = std::ptr::with_exposed_provenance_mut(address);
-    // SAFETY: the range is part of the mapping of `room`; the advice changes no content.
+    // SAFETY: the range lies in the reserved mapping, and the advice does not change its contents.
     let _advised = unsafe { madvise(start, len, advice) };
 }
 
-/// Has memory put behind a range, by writing to it: `MADV_POPULATE_WRITE` would keep all threads from mapping anything meanwhile.
+/// Faults in a range by writing to each page. `MADV_POPULATE_WRITE` would block other threads from
+/// mapping memory meanwhile.
 pub(super) fn populate(address: usize, len: usize) {
     for page in (address..address + len).step_by(STEP) {
-        // SAFETY: the range is part of the mapping of `room`, open, and of blocks that nobody has.
+        // SAFETY: the range lies in the reserved mapping, is writable and holds no allocated block.
         unsafe { std::ptr::with_exposed_provenance_mut::<u8>(page).write_volatile(0) };
     }
 }
 
-/// Gives the memory of a range back; it reads as zeros when it is used again.
+/// Releases a range's memory to the system. The range reads as zeros afterward.
 pub(super) fn forget(address: usize, len: usize) {
     let start = std::ptr::with_exposed_provenance_mut(address);
-    // SAFETY: the range is part of the mapping of `room`, and of blocks that nobody has.
+    // SAFETY: the range lies in the reserved mapping and holds no allocated block.
     let _given = unsafe { madvise(start, len, Advice::LinuxDontNeed) };
 }

@@ -1,4 +1,5 @@
-//! Facts about the allocator of blocks, which is not the one of this program.
+//! Tests of the block allocator. They call it directly, since it is not the test binary's global
+//! allocator.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -10,7 +11,7 @@ use super::{
     WARM_MAX, class_of, system,
 };
 
-/// Lets one test after another at the blocks, which all threads of a program share.
+/// Serializes the tests that use the process-wide allocator state.
 fn alone() -> MutexGuard<'static, ()> {
     static ALONE: Mutex<()> = Mutex::new(());
     ALONE.lock().unwrap_or_else(PoisonError::into_inner)
@@ -25,7 +26,7 @@ fn draw(prng: &mut Prng, count: usize) -> usize {
     usize::try_from(prng.below(count)).expect("it is below a usize")
 }
 
-/// A block that says whose it is, in every page.
+/// An allocation with a marker byte in every page, to detect overlaps.
 struct Block {
     start: *mut u8,
     len: usize,
@@ -35,41 +36,41 @@ struct Block {
 #[expect(unsafe_code, reason = "the allocator's calls are unsafe")]
 impl Block {
     fn new(len: usize, mark: u8) -> Self {
-        // SAFETY: the layout has a size.
+        // SAFETY: the layout's size is not zero.
         let start = unsafe { BlockAllocator.alloc_zeroed(layout(len)) };
         assert!(!start.is_null());
         assert!(class_of(len).is_none() || start.addr().is_multiple_of(STEP));
         for at in (0..len).step_by(STEP).chain([len - 1]) {
             let byte = start.wrapping_add(at);
-            // SAFETY: it is within the block.
+            // SAFETY: the byte lies within the block.
             unsafe { byte.write(mark) };
         }
         Self { start, len, mark }
     }
 
-    /// A block of zeros.
+    /// Allocates a block and checks that it is zeroed.
     fn zeroed(len: usize) -> Self {
-        // SAFETY: the layout has a size.
+        // SAFETY: the layout's size is not zero.
         let start = unsafe { BlockAllocator.alloc_zeroed(layout(len)) };
         for at in 0..len {
             let byte = start.wrapping_add(at);
-            // SAFETY: it is within the block.
+            // SAFETY: the byte lies within the block.
             assert_eq!(unsafe { byte.read() }, 0, "byte {at} of {len}");
         }
         Self { start, len, mark: 0 }
     }
 
-    /// The block in another length, marked anew where it is longer.
+    /// Reallocates the block, checks the preserved markers and marks any new pages.
     fn resized(self, len: usize) -> Self {
-        // SAFETY: it was taken with this layout, and the new length is not zero.
+        // SAFETY: the block was allocated with this layout, and the new length is not zero.
         let start = unsafe { BlockAllocator.realloc(self.start, layout(self.len), len) };
         for at in (0..len).step_by(STEP).chain([len - 1]) {
             let byte = start.wrapping_add(at);
             if at < self.len && (at.is_multiple_of(STEP) || at == self.len - 1) {
-                // SAFETY: it is within the block.
+                // SAFETY: the byte lies within the block.
                 assert_eq!(unsafe { byte.read() }, self.mark, "what was there is there");
             }
-            // SAFETY: it is within the block.
+            // SAFETY: the byte lies within the block.
             unsafe { byte.write(self.mark) };
         }
         Self { start, len, mark: self.mark }
@@ -78,10 +79,10 @@ impl Block {
     fn end(self) {
         for at in (0..self.len).step_by(STEP).chain([self.len - 1]) {
             let byte = self.start.wrapping_add(at);
-            // SAFETY: it is within the block.
+            // SAFETY: the byte lies within the block.
             assert_eq!(unsafe { byte.read() }, self.mark, "nobody else wrote there");
         }
-        // SAFETY: it was taken with this layout.
+        // SAFETY: the block was allocated with this layout.
         unsafe { BlockAllocator.dealloc(self.start, layout(self.len)) };
     }
 }
@@ -96,7 +97,7 @@ fn sizes_of_segments_and_pages_are_blocks() {
     }
 }
 
-/// How many spare chunks keep their memory.
+/// Counts the spare chunks that are resident.
 fn warm_spares(state: &Blocks) -> usize {
     let mut next = state.spare;
     let mut count = 0;
@@ -132,7 +133,7 @@ fn blocks_never_overlap_and_free_memory_is_bounded() {
     let sizes = [STEP, 5 * STEP, 16 << 10, 32 << 10, 7 * STEP, STEPPED_MAX, LARGEST];
     let mut blocks: Vec<Block> = Vec::new();
     for step in 0..40_000usize {
-        // It grows and shrinks, and its mix of sizes changes.
+        // Alternate between growing and shrinking, and vary the mix of sizes.
         let is_growing = step / 4000 % 2 == 0;
         if blocks.is_empty() || prng.chance(if is_growing { 6 } else { 4 }, 10) {
             let kinds = 1 + step / 4000 % sizes.len();
@@ -170,7 +171,7 @@ fn free_memory_that_nobody_asks_for_is_given_back() {
         (chunk.free[0] & !chunk.cold[0]).count_ones()
     };
     assert!(warm() > 0, "it is kept for who asks next");
-    // The first call sees that it was taken and freed since the one before.
+    // The first call releases nothing, because the blocks were in use since the previous call.
     assert!((0..100).any(|_| {
         super::cool();
         warm() == 0
@@ -181,7 +182,7 @@ fn free_memory_that_nobody_asks_for_is_given_back() {
 #[test]
 #[cfg(target_os = "linux")]
 fn there_are_no_blocks_where_pages_are_longer_than_they_are() {
-    // One given back would take its neighbours along.
+    // Releasing one block would also release its neighbors.
     assert_eq!(system::room(2 * STEP), None);
     assert_eq!(system::room(64 << 10), None);
     let (base, chunks) = system::room(STEP).expect("there are addresses");
@@ -213,7 +214,7 @@ fn room_that_is_not_used_yet_has_no_access() {
     block.end();
 }
 
-/// Bytes of the process that have memory behind them.
+/// Returns the process's resident size, in bytes.
 #[cfg(target_os = "linux")]
 fn resident() -> usize {
     let text = std::fs::read_to_string("/proc/self/statm").expect("the kernel tells");
@@ -227,23 +228,23 @@ fn resident() -> usize {
 fn memory_that_the_system_zeroes_or_moves_is_not_touched() {
     const LEN: usize = 512 << 20;
     let _alone = alone();
-    // Other tests have memory too, far less than half of this.
+    // Concurrent tests also allocate, but far less than half of `LEN`.
     let before = resident();
-    // SAFETY: the layout has a size.
+    // SAFETY: the layout's size is not zero.
     let start = unsafe { BlockAllocator.alloc_zeroed(layout(LEN)) };
     assert!(!start.is_null());
     let zeroed = resident();
-    // SAFETY: it was taken with this layout, and the new length is not zero.
+    // SAFETY: the block was allocated with this layout, and the new length is not zero.
     let start = unsafe { BlockAllocator.realloc(start, layout(LEN), 2 * LEN) };
     assert!(!start.is_null());
     let grown = resident();
-    // SAFETY: it was taken with this length.
+    // SAFETY: the block was reallocated to this length.
     unsafe { BlockAllocator.dealloc(start, layout(2 * LEN)) };
     assert!(zeroed < before + LEN / 2, "{before} bytes before, {zeroed} with what was zeroed");
     assert!(grown < before + LEN / 2, "{before} bytes before, {grown} with what was grown");
 }
 
-/// Whether memory is behind the page at `address` (`proc_pid_pagemap(5)`).
+/// Returns whether the page at `address` is resident (`proc_pid_pagemap(5)`).
 #[cfg(target_os = "linux")]
 fn is_present(address: usize) -> bool {
     use std::os::unix::fs::FileExt;
@@ -262,7 +263,7 @@ fn memory_is_there_before_it_is_written_while_the_engine_grows_and_goes_when_tha
 
     static OWN: Mutex<Blocks> = Mutex::new(Blocks::NONE);
     let class = class_of(LARGEST).expect("it is a size of blocks");
-    // Takes all blocks of a chunk; where the last one is.
+    // Allocates all blocks of one chunk and returns the address of the last.
     let fill = || (0..CHUNK_LEN / LARGEST).fold(0, |_, _| lock(&OWN).take(class).expect("room"));
     for _ in 0..=prefault::ASKED_MIN {
         assert!(!prefault::prepare(&OWN, 0), "it does not grow fast yet");
@@ -284,7 +285,7 @@ fn memory_is_there_before_it_is_written_while_the_engine_grows_and_goes_when_tha
     assert_eq!(fill(), waiting, "it is a spare one");
 }
 
-/// Whether huge pages are asked for at `address` (`hg` among the flags of `proc_pid_smaps(5)`).
+/// Returns whether huge pages are advised at `address` (the `hg` flag in `proc_pid_smaps(5)`).
 #[cfg(target_os = "linux")]
 fn wants_huge(address: usize) -> bool {
     let maps = std::fs::read_to_string("/proc/self/smaps").expect("the kernel tells");
@@ -316,7 +317,7 @@ fn a_chunk_that_has_lost_memory_is_a_huge_page_again_once_it_stays_full() {
     };
     assert!(is_mended(&mut all), "the first one of a size is, too");
 
-    // As when more is freed than free blocks keep.
+    // Simulates freeing a block beyond the warm limit.
     let lose = |all: &mut Blocks| {
         all.split_chunk(0);
         system::prefer_huge(all.base, CHUNK_LEN, false);

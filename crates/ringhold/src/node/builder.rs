@@ -1,4 +1,4 @@
-//! A node in somebody else's program: its settings in short, and starting and leaving without a thread of the runtime that stands still.
+//! A builder for embedded nodes, with async start and leave methods that do not block the runtime.
 
 use std::net::SocketAddr;
 use std::panic::resume_unwind;
@@ -9,10 +9,10 @@ use tokio::task::spawn_blocking;
 use super::{Node, StartError};
 use crate::settings::{ListenAddress, Settings};
 
-/// What an embedded node takes when nothing is said, in bytes.
+/// Default memory limit of an embedded node, in bytes.
 const MEMORY: u64 = 256 << 20;
 
-/// What a node in this process is to be: see [`Node::builder`].
+/// A builder for an in-process node. See [`Node::builder`].
 #[derive(Clone, Debug)]
 #[must_use = "it is started with `start`"]
 pub struct NodeBuilder {
@@ -35,38 +35,47 @@ impl NodeBuilder {
         Self { settings }
     }
 
-    /// Lets its entries take so many bytes; 256 MiB if nothing is said, 8 MiB at least.
+    /// Sets the memory limit for entries, in bytes. The default is 256 MiB and the minimum is 8
+    /// MiB.
     pub const fn memory(mut self, bytes: u64) -> Self {
         self.settings.memory = bytes;
         self
     }
 
-    /// Joins the cluster of these nodes, given as `HOST:PORT` for other nodes ([`Node::peer`]). With nobody to join it founds one.
+    /// Sets the nodes to join, by their peer addresses ([`Node::peer`]) as `HOST:PORT`. Without
+    /// any, the node bootstraps a new cluster.
     pub fn join(mut self, nodes: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.settings.join = nodes.into_iter().map(Into::into).collect();
         self
     }
 
-    /// Is reached here by other nodes; at a free port of this machine alone if nothing is said. For nodes elsewhere listen on an address of this machine that they reach, or on all, as `([0, 0, 0, 0], 7381)`: then they are told the one that leads to
-    /// the cluster, or [`Settings::announce_peer`]. That needs a [`Settings::secret_file`], the same at all nodes, or [`Settings::is_insecure`].
+    /// Sets the listen address for other nodes. The default is a free loopback port.
+    ///
+    /// For nodes on other machines, use an address that they can reach, or a wildcard such as
+    /// `([0, 0, 0, 0], 7381)`. With a wildcard, the node announces the local address that routes to
+    /// the cluster, unless [`Settings::announce_peer`] is set. A non-loopback address requires the
+    /// same [`Settings::secret_file`] on all nodes, or [`Settings::is_insecure`].
     pub fn peer(mut self, address: impl Into<SocketAddr>) -> Self {
         self.settings.peer = ListenAddress::Tcp(address.into());
         self
     }
 
-    /// Serves HTTP here; at a free port of this machine alone if nothing is said. Beyond this machine that needs a [`Settings::password_file`], or [`Settings::is_insecure`].
+    /// Sets the HTTP listen address. The default is a free loopback port. A non-loopback address
+    /// requires [`Settings::password_file`] or [`Settings::is_insecure`].
     pub fn http(mut self, address: impl Into<SocketAddr>) -> Self {
         self.settings.http = vec![ListenAddress::Tcp(address.into())];
         self
     }
 
-    /// Changes any other setting, all of which `ringhold serve` has too.
+    /// Changes any other setting. All settings of `ringhold serve` are available.
     ///
     /// ```
     /// use ringhold::Node;
     ///
-    /// // It holds no data until `Client::add_node` adds it.
-    /// let spare = Node::builder("spare").join(["10.0.0.1:7381"]).with(|settings| settings.is_standby = true);
+    /// // A standby node holds no data until `Client::add_node` adds it.
+    /// let spare = Node::builder("spare")
+    ///     .join(["10.0.0.1:7381"])
+    ///     .with(|settings| settings.is_standby = true);
     /// # drop(spare);
     /// ```
     pub fn with(mut self, change: impl FnOnce(&mut Settings)) -> Self {
@@ -74,18 +83,19 @@ impl NodeBuilder {
         self
     }
 
-    /// Starts it: [`Node::start`], on a thread that may wait.
+    /// Starts the node by running [`Node::start`] on a blocking thread.
     ///
     /// # Errors
     ///
-    /// As there.
+    /// See [`Node::start`].
     pub async fn start(self) -> Result<Node, StartError> {
         apart(move || Node::start(&self.settings)).await
     }
 }
 
 impl Node {
-    /// A node with this name, which no other one of its cluster has. It takes 256 MiB, and listens where nothing else does, on this machine alone.
+    /// Returns a builder for a node called `name`, which must be unique in its cluster. By default
+    /// the node uses 256 MiB and listens on free loopback ports.
     ///
     /// # Examples
     ///
@@ -96,11 +106,13 @@ impl Node {
     /// use ringhold::Node;
     ///
     /// let first = Node::builder("a").memory(64 << 20).start().await?;
-    /// let second = Node::builder("b").memory(64 << 20).join([first.peer().to_string()]).start().await?;
+    /// let peer = first.peer().to_string();
+    /// let second = Node::builder("b").memory(64 << 20).join([peer]).start().await?;
     /// first.client().set("greeting", "hello").await?;
     /// assert_eq!(second.client().get("greeting").await?.as_deref(), Some(&b"hello"[..]));
     ///
-    /// assert!(first.leave(Duration::from_secs(30)).await);     // the other one has it all
+    /// // The second node takes over all data.
+    /// assert!(first.leave(Duration::from_secs(30)).await);
     /// assert!(second.client().get("greeting").await?.is_some());
     /// # second.leave(Duration::ZERO).await;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
@@ -111,8 +123,11 @@ impl Node {
         NodeBuilder::new(name)
     }
 
-    /// Leaves the cluster and stops, in order: the others take over what it holds first, within this time, and requests under way are answered. Whether they have all; `true` also where there is nobody else, and all is lost. See [`Node::hand_over`]
-    /// and [`Node::stop`].
+    /// Leaves the cluster gracefully: hands over this node's data, waiting up to `within`, then
+    /// finishes the requests in flight and stops.
+    ///
+    /// Returns whether the hand-over completed. It also returns `true` if there is no other node,
+    /// in which case all data is lost. See [`Node::hand_over`] and [`Node::stop`].
     pub async fn leave(self, within: Duration) -> bool {
         apart(move || {
             let is_done = self.hand_over(within);
@@ -123,7 +138,7 @@ impl Node {
     }
 }
 
-/// Does what may take a while, on a thread for that.
+/// Runs `work` on a blocking thread and propagates any panic.
 async fn apart<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     spawn_blocking(work).await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
 }

@@ -1,12 +1,12 @@
-//! Facts about the threads of a node.
+//! Tests of a node's worker threads.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
 use super::*;
 
-/// What a worker allocates from its start to its end, when each of some clients sends `first` and then `request` so often, each
-/// after the answers to the ones before.
+/// Counts a worker's allocations over its lifetime. Each client sends `first` and then `request`
+/// `times` times, waiting for each reply.
 fn allocations(
     (speaks, clients): (ListenerProtocol, usize),
     (first, request): (&str, &str),
@@ -29,7 +29,7 @@ fn allocations(
     let mut clients: Vec<TcpStream> = clients.collect();
     for client in &mut clients {
         client.set_read_timeout(Some(Duration::from_secs(60))).expect("it is a socket");
-        // Before it runs, so that it finds them all at once.
+        // Write before the worker starts, so that it sees all requests in one batch.
         client.write_all(first.as_bytes()).expect("it is open");
     }
     let mut counted = None;
@@ -69,18 +69,18 @@ fn a_worker_allocates_nothing_for_a_get_or_a_set_in_place() {
         (ListenerProtocol::Http, &put, &put),
         (ListenerProtocol::Http, &put, &read),
     ] {
-        // Alone, and with others who are served with the same system call.
+        // Test a single client, and many clients that share system calls.
         for clients in [1, 40] {
             let few = allocations((speaks, clients), (first, request), 1_000 / clients);
             let many = allocations((speaks, clients), (first, request), 11_000 / clients);
             assert!(few > 0, "what is measured can be seen");
-            // Some are made every second, whoever is served.
+            // Periodic work allocates a little every second, regardless of the requests.
             assert!(many < few + 1_000, "{few} and {many}: {clients} × {request}");
         }
     }
 }
 
-/// Its other threads live, and would go on answering heartbeats.
+/// The node's other threads are still running and would otherwise keep answering heartbeats.
 #[test]
 fn a_node_whose_worker_hangs_loses_its_slots_and_says_why() {
     let start = |name: &str, join: Option<&Node>| {

@@ -1,34 +1,34 @@
-//! Addresses to listen on: `127.0.0.1:7380`, `[::1]:7380`, `localhost:7380`, `unix:PATH`.
+//! Listen addresses, such as `127.0.0.1:7380`, `[::1]:7380`, `localhost:7380` or `unix:PATH`.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::PathBuf;
 use std::str::FromStr;
 
-/// Where a listener is.
+/// An address to listen on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListenAddress {
-    /// An IPv4 or IPv6 address and port; port 0 takes a free one.
+    /// An IPv4 or IPv6 address and port. Port 0 picks a free port.
     Tcp(SocketAddr),
-    /// A Unix socket at this path, made at start (mode 0700 of its folder is the user's matter) and
-    /// removed at the end.
+    /// The path of a Unix socket, which is created at startup and removed at shutdown. Restricting
+    /// access, for example with mode 0700 on its directory, is up to the user.
     Unix(PathBuf),
 }
 
 impl ListenAddress {
-    /// IPv4 loopback at `port`.
+    /// Returns the IPv4 loopback address with `port`.
     #[must_use]
     pub fn loopback(port: u16) -> Self {
         Self::Tcp(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port))
     }
 
-    /// Whether the system chooses its port.
+    /// Returns whether the port is 0, so that the system picks one.
     #[must_use]
     pub fn is_any_port(&self) -> bool {
         matches!(self, Self::Tcp(address) if address.port() == 0)
     }
 
-    /// Whether only this machine can reach it.
+    /// Returns whether the address is reachable only from this machine.
     #[must_use]
     pub fn is_local(&self) -> bool {
         match self {

@@ -1,13 +1,15 @@
-//! Amounts of memory as people write them: `512MiB`, `1GiB`, `1g`, `1048576`.
+//! Parses and formats exact byte counts, such as `512MiB`, `1GiB`, `1g` or `1048576`.
 
 use std::fmt;
 use std::str::FromStr;
 
-/// A number of bytes.
+/// A number of bytes that parses from text such as `512MiB`. Its `Display` output is exact and
+/// parses back to the same value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteCount(pub u64);
 
-/// Units by their lower-case names. `kb`, `mb` and `gb` are binary, as in redis.conf and memcached.
+/// Lowercase unit names and their shifts. `kb`, `mb` and `gb` are binary, as in redis.conf and
+/// memcached.
 const UNITS: [(&str, u32); 17] = [
     ("", 0),
     ("b", 0),

@@ -1,4 +1,4 @@
-//! The configuration file: TOML, one key per setting, named as on the command line.
+//! The TOML configuration file. Each key is the name of a command-line flag.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -10,129 +10,129 @@ use toml::Value;
 
 use super::{ByteCount, ListenAddress};
 
-/// What a configuration file may say; everything is optional.
+/// The contents of a configuration file. Every key is optional.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "kebab-case")]
 pub struct SettingsFile {
     /// `node`: the node's name.
     #[serde(default, deserialize_with = "text")]
     pub node: Option<String>,
-    /// `http`: addresses, a list.
+    /// `http`: HTTP listen addresses.
     #[serde(default, deserialize_with = "addresses")]
     pub http: Option<Vec<ListenAddress>>,
-    /// `resp`: addresses, a list.
+    /// `resp`: RESP listen addresses in single-server mode.
     #[serde(default, deserialize_with = "addresses")]
     pub resp: Option<Vec<ListenAddress>>,
-    /// `resp-cluster`: addresses, a list.
+    /// `resp-cluster`: listen addresses for Redis Cluster clients.
     #[serde(default, deserialize_with = "addresses")]
     pub resp_cluster: Option<Vec<ListenAddress>>,
-    /// `peer`: an address.
+    /// `peer`: the listen address for other nodes.
     #[serde(default, deserialize_with = "address")]
     pub peer: Option<ListenAddress>,
-    /// `announce-peer`: a host and port.
+    /// `announce-peer`: the `HOST:PORT` that other nodes connect to.
     #[serde(default, deserialize_with = "text")]
     pub announce_peer: Option<String>,
-    /// `join`: hosts and ports, a list.
+    /// `join`: the peer addresses of nodes to join.
     #[serde(default, deserialize_with = "texts")]
     pub join: Option<Vec<String>>,
-    /// `bootstrap`: true or false.
+    /// `bootstrap`: whether to start a new cluster if no node in `join` has one.
     #[serde(default, deserialize_with = "switch")]
     pub bootstrap: Option<bool>,
-    /// `secret-file`: a path.
+    /// `secret-file`: the path of the cluster secret.
     #[serde(default, deserialize_with = "text")]
     pub secret_file: Option<PathBuf>,
-    /// `data-dir`: a path.
+    /// `data-dir`: the directory for the metadata log.
     #[serde(default, deserialize_with = "text")]
     pub data_dir: Option<PathBuf>,
-    /// `rejoin-empty`: true or false.
+    /// `rejoin-empty`: whether to set an unusable log aside and join as a new node.
     #[serde(default, deserialize_with = "switch")]
     pub rejoin_empty: Option<bool>,
-    /// `replicas`: a number.
+    /// `replicas`: the number of replicas per slot.
     #[serde(default, deserialize_with = "copies")]
     pub replicas: Option<u8>,
-    /// `min-insync`: a number.
+    /// `min-insync`: the minimum number of in-sync replicas for writes.
     #[serde(default, deserialize_with = "copies")]
     pub min_insync: Option<u8>,
-    /// `zone`: a name.
+    /// `zone`: the node's failure domain.
     #[serde(default, deserialize_with = "text")]
     pub zone: Option<String>,
-    /// `weight`: a number.
+    /// `weight`: the node's relative share of the data.
     #[serde(default, deserialize_with = "number")]
     pub weight: Option<f64>,
-    /// `witness`: true or false.
+    /// `witness`: whether the node votes without holding data.
     #[serde(default, deserialize_with = "switch")]
     pub witness: Option<bool>,
-    /// `standby`: true or false.
+    /// `standby`: whether the node holds no data until it is added.
     #[serde(default, deserialize_with = "switch")]
     pub standby: Option<bool>,
-    /// `memory`: an amount, as `"1GiB"` or a number of bytes.
+    /// `memory`: the memory limit for entries, such as `"1GiB"` or a number of bytes.
     #[serde(default, deserialize_with = "amount")]
     pub memory: Option<ByteCount>,
-    /// `max-value`: an amount.
+    /// `max-value`: the maximum value size.
     #[serde(default, deserialize_with = "amount")]
     pub max_value: Option<ByteCount>,
-    /// `threads`: a number.
+    /// `threads`: the number of worker threads.
     #[serde(default, deserialize_with = "count")]
     pub threads: Option<usize>,
-    /// `password-file`: a path.
+    /// `password-file`: the path of the client passwords.
     #[serde(default, deserialize_with = "text")]
     pub password_file: Option<PathBuf>,
-    /// `insecure`: true or false.
+    /// `insecure`: whether to allow non-local addresses without a password or secret.
     #[serde(default, deserialize_with = "switch")]
     pub insecure: Option<bool>,
-    /// `disable-command`: names, a list.
+    /// `disable-command`: RESP commands to reject as unknown.
     #[serde(default, deserialize_with = "texts")]
     pub disable_command: Option<Vec<String>>,
-    /// `server-name`: names, a list.
+    /// `server-name`: additional host names for HTTP clients.
     #[serde(default, deserialize_with = "texts")]
     pub server_name: Option<Vec<String>>,
-    /// `max-connections`: a number.
+    /// `max-connections`: the maximum number of client connections.
     #[serde(default, deserialize_with = "count")]
     pub max_connections: Option<usize>,
-    /// `max-in-flight`: an amount.
+    /// `max-in-flight`: the limit on buffered request and reply bytes.
     #[serde(default, deserialize_with = "amount")]
     pub max_in_flight: Option<ByteCount>,
-    /// `idle-timeout`: seconds.
+    /// `idle-timeout`: the idle connection timeout, in seconds.
     #[serde(default, deserialize_with = "count")]
     pub idle_timeout: Option<u64>,
-    /// `drain-timeout`: seconds.
+    /// `drain-timeout`: the graceful stop timeout, in seconds.
     #[serde(default, deserialize_with = "count")]
     pub drain_timeout: Option<u64>,
-    /// `fast-drain`: true or false.
+    /// `fast-drain`: whether a graceful stop skips waiting for replacement replicas.
     #[serde(default, deserialize_with = "switch")]
     pub fast_drain: Option<bool>,
-    /// `io-uring`: true or false.
+    /// `io-uring`: whether to batch socket calls with `io_uring`.
     #[serde(default, deserialize_with = "switch")]
     pub io_uring: Option<bool>,
 }
 
-/// A configuration file that cannot be used; the message names the file, the line, the key and what is
-/// valid.
+/// An error from reading a configuration file. The message names the file and, for invalid
+/// contents, the line, the key and the valid values.
 #[derive(Debug)]
 pub enum FileError {
     /// The file could not be read.
     Unreadable {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// The file is no valid configuration.
+    /// The file's contents are invalid.
     Invalid {
-        /// The file.
+        /// The file's path.
         path: PathBuf,
-        /// Line, key, reason and the valid keys, as the parser words them.
+        /// The parser's message, with the line, the key and the valid values.
         reason: String,
     },
 }
 
 impl SettingsFile {
-    /// Reads the file at `path`.
+    /// Reads and parses the file at `path`.
     ///
     /// # Errors
     ///
-    /// [`FileError::Unreadable`] when it cannot be read, [`FileError::Invalid`] when it is not TOML or has a key,
-    /// a type or a value that no setting has.
+    /// - [`FileError::Unreadable`] if the file cannot be read.
+    /// - [`FileError::Invalid`] if it is not valid TOML, or has an unknown key or an invalid value.
     pub fn read(path: &Path) -> Result<Self, FileError> {
         let text = std::fs::read_to_string(path)
             .map_err(|source| FileError::Unreadable { path: path.to_owned(), source })?;
@@ -142,7 +142,7 @@ impl SettingsFile {
         })
     }
 
-    /// The line, from 1 on, on which the file at `path` sets `key`.
+    /// Returns the 1-based number of the line that sets `key` in the file at `path`.
     #[must_use]
     pub fn line_of(path: &Path, key: &str) -> Option<usize> {
         let text = std::fs::read_to_string(path).ok()?;
@@ -151,8 +151,10 @@ impl SettingsFile {
     }
 }
 
-/// Reads a value with `of`, here and not later, so that the parser says on which line it is wrong; `valid` says in plain words what
-/// there can be.
+/// Deserializes a value and converts it with `of`. `valid` describes the expected values for the
+/// error message.
+///
+/// Converting during deserialization lets the parser report the line of an invalid value.
 fn read<'de, D, T>(
     from: D,
     valid: &str,
@@ -166,12 +168,12 @@ where
     of(&value).map(Some).ok_or_else(invalid)
 }
 
-/// Reads a text.
+/// Deserializes a string.
 fn text<'de, D: Deserializer<'de>, T: From<String>>(from: D) -> Result<Option<T>, D::Error> {
     read(from, "a text in quotes", |value| Some(value.as_str()?.to_owned().into()))
 }
 
-/// Reads a text, or a list of them.
+/// Deserializes a string or a list of strings.
 fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
     let text = |value: &Value| value.as_str().map(str::to_owned);
     read(from, "a text in quotes, or a list of them", |value| match value.as_array() {
@@ -180,37 +182,37 @@ fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::E
     })
 }
 
-/// Reads what is on or off.
+/// Deserializes a boolean.
 fn switch<'de, D: Deserializer<'de>>(from: D) -> Result<Option<bool>, D::Error> {
     read(from, "true or false", Value::as_bool)
 }
 
-/// Reads a number.
+/// Deserializes a float or an integer.
 fn number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<f64>, D::Error> {
     let without_point = |value: &Value| i32::try_from(value.as_integer()?).ok().map(f64::from);
     read(from, "a number, as 1 or 0.5", |value| value.as_float().or_else(|| without_point(value)))
 }
 
-/// Reads a whole number.
+/// Deserializes an integer.
 fn whole<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Error> {
     read(from, "a whole number, without quotes", Value::as_integer)
 }
 
-/// Reads how many there are of something.
+/// Deserializes a non-negative integer.
 fn count<'de, D: Deserializer<'de>, T: TryFrom<i64>>(from: D) -> Result<Option<T>, D::Error> {
     let Some(number) = whole(from)? else { return Ok(None) };
     let negative = |_| D::Error::custom(format!("{number} is out of range: at least 0"));
     T::try_from(number).map(Some).map_err(negative)
 }
 
-/// Reads a number of copies.
+/// Deserializes a replica count.
 fn copies<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u8>, D::Error> {
     let Some(number) = whole(from)? else { return Ok(None) };
     let invalid = |_| D::Error::custom(format!("{number} is not in 1..={REPLICAS_MAX}"));
     u8::try_from(number).map(Some).map_err(invalid)
 }
 
-/// Reads an amount of memory: a text with its unit, or a number of bytes.
+/// Deserializes a size: a string with a unit, or a number of bytes.
 fn amount<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteCount>, D::Error> {
     let text = read(from, "an amount of memory, as \"512MiB\", or a number of bytes", |value| {
         let bytes = value.as_integer().map(|bytes| bytes.to_string());
@@ -219,14 +221,14 @@ fn amount<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteCount>, D::Er
     text.map(|text| text.parse()).transpose().map_err(D::Error::custom)
 }
 
-/// Reads an address.
+/// Deserializes a listen address.
 fn address<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ListenAddress>, D::Error> {
     let valid = "an address in quotes, as \"127.0.0.1:7381\"";
     let text = read(from, valid, |value| value.as_str().map(str::to_owned))?;
     text.map(|text| text.parse()).transpose().map_err(D::Error::custom)
 }
 
-/// Reads an address, or a list of them.
+/// Deserializes a listen address or a list of them.
 fn addresses<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<ListenAddress>>, D::Error> {
     let texts = texts(from)?.unwrap_or_default();
     let parsed: Result<_, String> = texts.iter().map(|text| text.parse()).collect();

@@ -1,4 +1,4 @@
-//! Facts about settings.
+//! Tests of settings parsing and validation.
 
 use super::{ByteCount, Duty, ListenAddress, Settings, SettingsFile};
 
@@ -48,7 +48,7 @@ fn an_address_is_given_once() {
     twice.resp.push(twice.http[0].clone());
     let error = twice.check().expect_err("one of them cannot listen").to_string();
     assert!(error.contains("127.0.0.1:7380 is taken by `http`"), "{error}");
-    // With port 0 each gets its own.
+    // Port 0 may repeat, because each listener gets its own port.
     twice.http = vec![ListenAddress::loopback(0); 2];
     assert_eq!(twice.check(), Ok(()));
 }

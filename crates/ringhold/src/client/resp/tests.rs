@@ -1,4 +1,4 @@
-//! Facts about requests and answers in RESP, byte for byte.
+//! Byte-level tests of RESP request encoding and reply decoding.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const PUT: Put<'static> = Put {
 fn written(ask: Ask<'_>) -> String {
     let mut out = Vec::new();
     encode(&Request::on(KEYS, b"k", ask), &mut out);
-    // Every other line is a length.
+    // Skip the length lines between the arguments.
     let text = String::from_utf8(out).expect("it is text");
     text.lines().skip(2).step_by(2).collect::<Vec<_>>().join(" ")
 }
@@ -75,7 +75,8 @@ fn what_only_http_knows_or_refuses_goes_there() {
     assert!(can_say(&Request::on(KEYS, b"k", Ask::Value)));
 }
 
-/// What an answer says, in which the bytes come `piece` by piece; `None`: no node says that.
+/// Decodes `bytes`, delivered `piece` bytes at a time, and formats the response. Returns `None` if
+/// the reply is invalid.
 fn heard(bytes: &[u8], kind: Kind, piece: usize) -> Option<String> {
     let (mut ear, mut end) = (RespDecoder::new(false), 0);
     while end < bytes.len() {
