@@ -1,21 +1,23 @@
-//! What the library `ringhold` offers, as text in one file: who changes it sees what users will.
+//! Generates a text listing of the `ringhold` library's public API, so that API changes show up in
+//! diffs.
 //!
-//! It is read from the pages that rustdoc makes, which say each item as it is declared.
+//! The listing is extracted from rustdoc's HTML, which shows the declaration of each item.
 
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Context, ensure};
 
-/// Where it is.
+/// Path of the listing, relative to the workspace root.
 pub(crate) const PATH: &str = "crates/ringhold/api.txt";
 
-/// All public items of the library, by their paths, each with its methods and the traits that it has.
+/// Returns the listing: every public item, sorted by path, with its methods and trait
+/// implementations.
 pub(crate) fn text(root: &Path) -> anyhow::Result<String> {
     let target =
         std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| root.join("target"), Into::into);
     let pages = target.join("doc/ringhold");
-    // They may be there with what is private.
+    // Existing pages may have been built with private items included.
     if pages.exists() {
         std::fs::remove_dir_all(&pages)?;
     }
@@ -30,7 +32,8 @@ pub(crate) fn text(root: &Path) -> anyhow::Result<String> {
         std::fs::read_to_string(&path).with_context(|| path.display().to_string())
     };
     let all = read("all.html")?;
-    // Its title says so too, and the links within the page follow that.
+    // The phrase also appears in the page title, before the navigation links, so split at its last
+    // occurrence.
     let list = all.rsplit_once("List of all items").context("rustdoc lists all items")?.1;
     let mut items: Vec<(String, &str)> = between(list, "<li><a href=\"", "\">")
         .map(|page| (page.trim_end_matches(".html").replace('/', "::"), page))
@@ -61,12 +64,12 @@ pub(crate) fn text(root: &Path) -> anyhow::Result<String> {
     Ok(text)
 }
 
-/// What stands between each `begin` and the next `end`.
+/// Returns the text between each `begin` and the following `end`.
 fn between<'t>(text: &'t str, begin: &'t str, end: &'t str) -> impl Iterator<Item = &'t str> {
     text.split(begin).skip(1).filter_map(move |rest| Some(rest.split_once(end)?.0))
 }
 
-/// A text without the marks of HTML.
+/// Strips HTML tags and decodes entities.
 fn plain(html: &str) -> String {
     let html = html.replace("</div>", "\n");
     let text: String = html

@@ -1,10 +1,10 @@
-//! `docs/compatibility.md`: which RESP commands there are, from the table in the code.
+//! Generates `docs/compatibility.md`, the list of supported RESP commands, from the command table.
 
 use std::fmt::Write as _;
 
 use ringhold_wire::resp::table::{COMMANDS, Command, Group};
 
-/// The document, below the workspace's root.
+/// Path of the document, relative to the workspace root.
 pub(crate) const PATH: &str = "docs/compatibility.md";
 
 const INTRODUCTION: &str = "# Redis commands
@@ -56,7 +56,7 @@ What differs from Redis on purpose:
   the replies longer is executed and answered with an error.
 ";
 
-/// The whole document.
+/// Returns the complete document.
 pub(crate) fn text() -> String {
     let mut text = INTRODUCTION.to_owned();
     for (group, title) in [

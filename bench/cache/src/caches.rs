@@ -1,7 +1,10 @@
-//! The contestants behind one trait, each used as its documentation shows.
+//! Adapters that put the compared caches behind one trait. Each cache is used as its documentation
+//! recommends.
 //!
-//! All are limited by bytes. Ringhold counts them itself; the others are told by a weigher: keys, values, their handles, and the
-//! overhead of an entry. Values are handed out as each does it: the others clone an `Arc`, Ringhold copies (`get`) or lends (`read`).
+//! All caches are limited by bytes. Ringhold does its own accounting. The others get a weigher that
+//! counts the key, the value, their handles and a per-entry overhead. Each cache returns values in
+//! its own way: the others clone an `Arc`, and Ringhold either copies the value (`get`) or borrows
+//! it (`read`).
 
 use std::sync::Arc;
 
@@ -10,25 +13,29 @@ use clap::ValueEnum;
 type Key = Box<[u8]>;
 type Value = Arc<[u8]>;
 
-/// Per entry, moka's maintainer: <https://github.com/moka-rs/moka/issues/201>.
+/// Per-entry overhead of moka in bytes, according to its maintainer:
+/// <https://github.com/moka-rs/moka/issues/201>.
 const MOKA_OVERHEAD: usize = 152;
-/// Per entry, of the formula `(size_of::<K>() + size_of::<V>() + 21) * 1.5` in `quick_cache`'s documentation what is beyond the
-/// handles; the formula's rounding to a power of two is left out, in its favour.
+/// Per-entry overhead of `quick_cache` in bytes: its documented formula
+/// `(size_of::<K>() + size_of::<V>() + 21) * 1.5` minus the handles. The formula's rounding to a
+/// power of two is omitted, which favors `quick_cache`.
 const QUICK_OVERHEAD: usize = 48;
-/// Per entry; foyer documents none: the fields of its record, and its place in the table.
+/// Per-entry overhead of foyer in bytes. Its documentation gives no figure, so this is the size of
+/// its record fields plus its table slot.
 const FOYER_OVERHEAD: usize = 96;
-/// The two counts in front of an `Arc`'s bytes.
+/// Size in bytes of the two reference counts that precede an `Arc`'s data.
 const COUNTS_LEN: usize = 16;
 
-/// A cache that threads share. It is called through a pointer, which costs all the same.
+/// A thread-safe cache. Every implementation is called through `dyn`, so the dispatch cost is
+/// equal.
 pub(crate) trait Cache: Sync + Send {
-    /// Reads a value; returns its length and its first byte, by which the caller checks it.
+    /// Reads a value and returns its length and first byte, which the caller uses to verify it.
     fn read(&self, key: &[u8]) -> Option<(usize, u8)>;
-    /// Stores a value that the caller keeps.
+    /// Stores a copy of `value`.
     fn set(&self, key: &[u8], value: &[u8]);
 }
 
-/// The contestants.
+/// The caches under comparison.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Kind {
     Ringhold,
@@ -39,14 +46,14 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// Without [`Kind::RingholdRead`], which is the same cache.
+    /// The distinct caches. Omits [`Kind::RingholdRead`], which is the same cache as `Ringhold`.
     pub(crate) const CACHES: [Self; 4] =
         [Self::Ringhold, Self::Moka, Self::QuickCache, Self::Foyer];
-    /// All; what the others are compared with comes first.
+    /// All variants, with the baseline first.
     pub(crate) const ALL: [Self; 5] =
         [Self::Ringhold, Self::RingholdRead, Self::Moka, Self::QuickCache, Self::Foyer];
 
-    /// What tables call it.
+    /// Returns the name used in tables.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ringhold => "Ringhold",
@@ -57,7 +64,7 @@ impl Kind {
         }
     }
 
-    /// An empty cache that may take `limit` bytes.
+    /// Creates an empty cache limited to `limit` bytes.
     pub(crate) fn open(self, limit: usize) -> anyhow::Result<Box<dyn Cache>> {
         let bytes = u64::try_from(limit)?;
         Ok(match self {
@@ -83,12 +90,13 @@ impl Kind {
     }
 }
 
-/// `quick_cache` wants to know how many entries there will be, within "one or even two orders of magnitude".
+/// Assumed entry size in bytes. `quick_cache` needs an estimate of the entry count that is accurate
+/// within "one or even two orders of magnitude".
 const ENTRY_LEN_EXPECTED: usize = 500;
 
 type FoyerCache = foyer_memory::Cache<Key, Value>;
 
-/// The bytes that an entry is said to take.
+/// Returns the weight of an entry in bytes.
 fn weight(key: &Key, value: &Value, overhead: usize) -> usize {
     size_of::<Key>() + size_of::<Value>() + COUNTS_LEN + key.len() + value.len() + overhead
 }
@@ -97,7 +105,7 @@ fn seen(value: &[u8]) -> (usize, u8) {
     (value.len(), value.first().copied().unwrap_or(0))
 }
 
-/// Values are taken out as copies.
+/// Reads with `get`, which copies the value.
 struct Copying(ringhold::Cache);
 
 impl Cache for Copying {
@@ -110,7 +118,7 @@ impl Cache for Copying {
     }
 }
 
-/// Values are looked at in place.
+/// Reads with `read`, which borrows the value in place.
 struct Lending(ringhold::Cache);
 
 impl Cache for Lending {

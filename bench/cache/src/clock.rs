@@ -1,19 +1,19 @@
-//! The one place where clocks are read.
+//! Time measurement. No other module reads a clock.
 
 use std::time::{Duration, Instant};
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// What some work took.
+/// The time that a piece of work took.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Cost {
-    /// Processor time, user and system.
+    /// CPU time, user plus system.
     pub(crate) cpu: Duration,
-    /// Time on the wall.
+    /// Wall-clock time.
     pub(crate) wall: Duration,
 }
 
-/// Does `work` and says what it took on all threads of this process.
+/// Runs `work` and returns its cost, counting the CPU time of all threads of this process.
 #[expect(clippy::disallowed_methods, reason = "measuring is what this is for")]
 pub(crate) fn process_cost(work: impl FnOnce()) -> Cost {
     let (cpu, wall) = (time_of(ClockId::ProcessCPUTime), Instant::now());
@@ -21,7 +21,7 @@ pub(crate) fn process_cost(work: impl FnOnce()) -> Cost {
     Cost { cpu: time_of(ClockId::ProcessCPUTime) - cpu, wall: wall.elapsed() }
 }
 
-/// The processor time that this thread has used so far.
+/// Returns the CPU time that this thread has used so far.
 pub(crate) fn thread_time() -> Duration {
     time_of(ClockId::ThreadCPUTime)
 }

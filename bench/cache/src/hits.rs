@@ -1,8 +1,10 @@
-//! How many requests hit when all caches have the same limit: a part of what all keys and values take.
+//! Compares hit ratios at an equal limit, set to a fraction of the total size of all keys and
+//! values.
 //!
-//! A key that is missing is stored. Sizes are Facebook's ETC (mean 329 B), drawn once per key. Ringhold takes 8 MiB at least, and
-//! few traces have so many keys that this is a small part of them: a trace is repeated with shifted keys until it is.
-//! The first quarter of the requests warms the caches up.
+//! A miss stores the key. Value sizes follow Facebook's ETC distribution (mean 329 B) and are drawn
+//! once per key. Ringhold needs at least 8 MiB, and few traces have enough keys to make that a
+//! small fraction, so a trace is repeated with shifted keys until it does. The first quarter of the
+//! requests is warm-up.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,22 +14,22 @@ use crate::clock::thread_time;
 use crate::requests::{Replay, Requests, VALUE_LEN_CUT, value_len};
 use crate::{key_of, median};
 
-/// The limits, in per cent of what all keys and values take.
+/// Cache limits, as percentages of the total size of all keys and values.
 const PERCENTS: [usize; 2] = [5, 10];
-/// The least limit, in bytes: that of `ringhold::Cache`.
+/// Smallest limit that `ringhold::Cache` accepts, in bytes.
 const LIMIT_MIN: usize = 8 << 20;
-/// [`Requests::for_budget`] repeats a trace until its keys take so many times the budget.
+/// [`Requests::for_budget`] repeats a trace until its entries total this multiple of the budget.
 const FOOTPRINT: usize = 3;
 const CACHES: usize = Kind::CACHES.len();
 
 #[derive(Clone, Copy, Default)]
 struct Outcome {
     hits_percent: f64,
-    /// Processor time of all requests.
+    /// CPU time of all requests.
     time: Duration,
 }
 
-/// Replays everything and prints a table for each limit.
+/// Replays every trace and prints one table per limit.
 pub(crate) fn run(traces: Option<&Path>, is_quick: bool) -> anyhow::Result<()> {
     let mut sources = match traces {
         Some(folder) => Requests::read_folder(folder)?,
@@ -60,7 +62,8 @@ pub(crate) fn run(traces: Option<&Path>, is_quick: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The requests, with as many keys as it takes for `percent` of their bytes to be a limit that all can have; and that limit.
+/// Scales a trace until `percent` of its total size reaches the minimum limit. Returns the scaled
+/// trace and that limit.
 fn scaled(source: &Requests, percent: usize) -> (Replay, usize) {
     let mut wanted = LIMIT_MIN * 100 / percent;
     loop {
@@ -77,7 +80,7 @@ fn scaled(source: &Requests, percent: usize) -> (Replay, usize) {
     }
 }
 
-/// Each cache has a thread of its own.
+/// Replays the trace against every cache, each on its own thread.
 fn replayed(replay: &Replay, limit: usize) -> anyhow::Result<[Outcome; CACHES]> {
     let mut outcomes = [Outcome::default(); CACHES];
     std::thread::scope(|scope| -> anyhow::Result<()> {
@@ -107,7 +110,7 @@ fn replay_one(replay: &Replay, cache: &dyn Cache) -> Outcome {
     Outcome { hits_percent, time: thread_time() - start }
 }
 
-/// The length of a key's value.
+/// Returns the length of a key's value in bytes.
 fn len_of(key: u32) -> usize {
     usize::try_from(value_len(key)).unwrap_or(VALUE_LEN_CUT)
 }

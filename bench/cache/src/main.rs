@@ -1,15 +1,17 @@
-//! `ringhold::Cache` beside other caches of Rust programs: `moka`, `quick_cache` and `foyer-memory`.
+//! Compares `ringhold::Cache` with other in-process Rust caches: `moka`, `quick_cache` and
+//! `foyer-memory`.
 //!
 //! ```text
 //! cargo run --release --manifest-path bench/cache/Cargo.toml -- [--traces FOLDER] [--quick] [speed] [hits] [memory]
 //! ```
 //!
-//! Three questions: what a request costs ([`speed`]), how many requests hit at an equal limit ([`hits`]), and what is really
-//! resident of what the limit says ([`memory`]). Tables go to the standard output; bench/record has the answers.
+//! It measures the cost of a request ([`speed`]), the hit ratio at an equal limit ([`hits`]), and
+//! resident memory relative to the limit ([`memory`]). Tables are printed to standard output.
+//! Current results are in docs/performance.md.
 //!
-//! Everybody has what users get who change nothing: the default hasher, policy, number of shards, allocator and release profile.
-//! With `--features blocks` the allocator is the one that Ringhold's documentation advises.
-//! The package is a workspace of its own, so that nothing else is built with its dependencies.
+//! Every cache runs with the default hasher, policy, shard count, allocator and release profile.
+//! `--features blocks` selects the allocator that Ringhold's documentation recommends. This package
+//! is a separate workspace, so the main build does not include its dependencies.
 
 mod caches;
 mod clock;
@@ -33,7 +35,7 @@ use caches::Kind;
 #[global_allocator]
 static ALLOCATOR: ringhold::memory::BlockAllocator = ringhold::memory::BlockAllocator;
 
-/// What is measured.
+/// A benchmark to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Part {
     Speed,
@@ -44,15 +46,16 @@ enum Part {
 /// Compares `ringhold::Cache` with other caches.
 #[derive(Debug, Parser)]
 struct Args {
-    /// What to measure; all of it if nothing is named.
+    /// Benchmarks to run (default: all).
     parts: Vec<Part>,
-    /// A folder of request traces (`.xz`, one number a line), instead of the generated requests.
+    /// Directory of request traces (`.xz`, one key number per line) to use instead of generated
+    /// requests.
     #[arg(long)]
     traces: Option<PathBuf>,
-    /// One round, and one sequence of requests: to see that it works.
+    /// Run one round and one request sequence, as a smoke test.
     #[arg(long)]
     quick: bool,
-    /// Fills one cache and prints what it takes: how this program calls itself.
+    /// Fill one cache and print its memory usage. Used internally, when the program runs itself.
     #[arg(long, hide = true, requires = "value_len")]
     fill: Option<Kind>,
     #[arg(long, hide = true)]
@@ -77,7 +80,7 @@ fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The key of a number: 16 digits.
+/// Formats a number as a 16-digit key.
 fn key_of(number: u32) -> [u8; 16] {
     let (mut key, mut left) = ([b'0'; 16], number);
     for digit in key.iter_mut().rev().take(10) {
@@ -87,7 +90,7 @@ fn key_of(number: u32) -> [u8; 16] {
     key
 }
 
-/// The middle one of some figures.
+/// Returns the median, or NaN if there are no figures.
 fn median(figures: impl Iterator<Item = f64>) -> f64 {
     let mut sorted: Vec<f64> = figures.collect();
     sorted.sort_by(f64::total_cmp);

@@ -1,7 +1,9 @@
-//! What is really resident of a cache that is full, beside its limit and beside the keys and values in it.
+//! Measures the resident memory of a full cache, relative to its limit and to the keys and values
+//! that it holds.
 //!
-//! Each cache is filled in a process of its own, by requests for Zipf-distributed keys that are stored when they are missing.
-//! Lengths of values are spread by a fifth around their mean, so that not every place fits every value.
+//! Each cache is filled in its own process by Zipf-distributed requests that store the key on a
+//! miss. Value lengths vary by 20 % around their mean, so a freed allocation does not fit every new
+//! value.
 
 use std::process::Command;
 
@@ -13,14 +15,14 @@ use crate::key_of;
 use crate::requests::Zipf;
 
 const LIMIT: usize = 64 << 20;
-/// All keys and values take so many times the limit.
+/// Total size of all keys and values, as a multiple of the limit.
 const FOOTPRINT: usize = 4;
-/// Requests for each key, in the mean.
+/// Mean number of requests per key.
 const REQUESTS_PER_KEY: usize = 2;
 const SKEW: f64 = 0.8;
 const VALUE_LENS: [usize; 2] = [64, 1024];
 
-/// Fills each cache and prints the table.
+/// Fills each cache in a child process and prints the table.
 pub(crate) fn run() -> anyhow::Result<()> {
     println!("## Memory, limit {} MiB\n", LIMIT >> 20);
     println!(
@@ -41,7 +43,7 @@ pub(crate) fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Fills one cache in this process and prints the rest of its row.
+/// Fills one cache in this process and prints the measured columns of its table row.
 pub(crate) fn fill(kind: Kind, value_len: usize) -> anyhow::Result<()> {
     let keys = u32::try_from(FOOTPRINT * LIMIT / (16 + value_len))?;
     let (zipf, mut prng) = (Zipf::new(keys, SKEW), Prng::new(4));
@@ -67,7 +69,7 @@ pub(crate) fn fill(kind: Kind, value_len: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The resident memory of this process, in bytes.
+/// Returns the resident memory of this process in bytes.
 fn resident() -> anyhow::Result<usize> {
     let status = std::fs::read_to_string("/proc/self/status")?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("VmRSS")?;

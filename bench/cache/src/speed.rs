@@ -1,7 +1,8 @@
-//! What a request costs while everything fits.
+//! Measures the cost of a request when the whole data set fits in the cache.
 //!
-//! Each cache is filled once. Then all take turns, in another order each round, with the same requests: Zipf-distributed keys
-//! (exponent 0.99), drawn beforehand. Ratios are taken within a round; the table has their medians.
+//! Each cache is filled once. The caches then run the same pregenerated requests (Zipf-distributed
+//! keys, exponent 0.99), in a different order each round. Ratios are computed within a round, and
+//! the table shows their medians.
 
 use std::time::Duration;
 
@@ -15,11 +16,11 @@ use crate::{key_of, median};
 
 const KEYS: u32 = 400_000;
 const SKEW: f64 = 0.99;
-/// More than any of the caches needs for all keys, in bytes.
+/// Cache limit in bytes, large enough for every cache to hold all keys.
 const LIMIT: usize = 2 << 30;
-/// Requests that are drawn; each thread begins elsewhere among them.
+/// Number of pregenerated requests. Each thread starts at a different offset.
 const DRAWN: usize = 1 << 20;
-/// Requests of all threads in a turn.
+/// Number of requests per cache and round, summed over all threads.
 const REQUESTS: usize = 1 << 19;
 const VALUE_LENS: [usize; 2] = [64, 1024];
 const WRITES_PERCENT: [u64; 2] = [5, 30];
@@ -30,7 +31,7 @@ struct Request {
     is_write: bool,
 }
 
-/// Measures and prints the table.
+/// Runs the benchmark and prints the table.
 pub(crate) fn run(rounds: usize) -> anyhow::Result<()> {
     println!(
         "## Speed\n\n| values | writes | threads | | {} |",
@@ -77,7 +78,7 @@ fn drawn(writes_percent: u64) -> Vec<Request> {
     (0..DRAWN).map(request).collect()
 }
 
-/// One round; the costs are in the order of the caches.
+/// Runs one round and returns the costs in the order of `caches`.
 fn all_take_turns(
     caches: &[Box<dyn Cache>],
     requests: &[Request],
@@ -87,7 +88,7 @@ fn all_take_turns(
 ) -> Vec<Cost> {
     let mut costs = vec![Cost { cpu: Duration::ZERO, wall: Duration::ZERO }; caches.len()];
     for turn in 0..caches.len() {
-        // Forwards and backwards, from another one each time.
+        // Alternate the direction and rotate the starting cache from round to round.
         let step = if round.is_multiple_of(2) { turn } else { caches.len() - 1 - turn };
         let at = (round + step) % caches.len();
         costs[at] = process_cost(|| {
@@ -115,7 +116,7 @@ fn serve<'r>(cache: &dyn Cache, requests: impl Iterator<Item = &'r Request>, val
     }
 }
 
-/// The first cache's nanoseconds a request, and how many times that the others take.
+/// Formats the first cache's nanoseconds per request, followed by each other cache's ratio to it.
 fn row(rounds: &[Vec<Cost>], of: impl Fn(&Cost) -> Duration) -> String {
     let nanos = median(rounds.iter().map(|costs| of(&costs[0]).as_secs_f64() * 1e9));
     let mut text = format!("| {:.0} ns |", nanos / REQUESTS as f64);

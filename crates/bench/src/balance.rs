@@ -1,7 +1,11 @@
-//! `cargo xtask bench balance`: how evenly skewed loads are borne once the balancer had a minute, what clients notice when other keys become hot, what a hot key gains from being answered
-//! everywhere, and what becomes of entries where memory is short at some nodes only.
+//! `cargo xtask bench balance`: measures the load balancer.
 //!
-//! Each node has a control group of its own (cgroups, version 1) that allows it a part of a processor, so that three or six of them fit on a small machine.
+//! It reports how evenly skewed loads are spread after a minute of balancing, client latency when
+//! the set of hot keys changes, the throughput gained by serving a hot key from every node, and
+//! evictions when only some nodes are short of memory.
+//!
+//! Each node runs in its own cgroup (v1) that limits it to a fraction of a CPU, so that three or
+//! six nodes fit on a small machine.
 
 mod memory;
 mod shift;
@@ -24,38 +28,44 @@ use crate::servers::build;
 
 const KEYS: usize = 20_000;
 const VALUE_LEN: usize = 100;
-/// Requests a second, of which one in so many writes.
+/// Offered requests per second. One request in `READS_PER_WRITE` is a write.
 const RATE: usize = 100_000;
 const READS_PER_WRITE: u64 = 100;
-/// The clients ask so often whether the map is another one.
+/// Interval at which clients check for a new cluster map.
 const LEARN_EVERY: Duration = Duration::from_secs(1);
-/// So many of the most popular keys are one node's at first.
+/// Number of most popular keys that start out on the same node.
 const HOT: usize = 30;
-/// Requests come together, so many times a second.
+/// Number of request batches per second.
 const BATCHES: u32 = 500;
-/// The load changes, and so long after that it is looked at.
+/// Time from a load change to the measurement.
 const SETTLE: Duration = Duration::from_secs(55);
-/// So often, each time for so long: the slowest hundredth of all batches is of few of them, and one disturbance makes many slow.
+/// Number of latency samples, each lasting `LOOK`. The p99 of one sample depends on a few batches,
+/// and a single disturbance slows many, so the median of several samples is used.
 const LOOKS: usize = 10;
 const LOOK: Duration = Duration::from_secs(3);
-/// Where two loads are compared they have so many turns in each of so many rounds, each for so long.
+/// Number of rounds in which two loads are compared. In each round they alternate `TURNS` times,
+/// for `TURN` each.
 const ROUNDS: u32 = 21;
 const TURNS: u32 = 4;
 const TURN: Duration = Duration::from_millis(500);
-/// The most that p99 may be, times what it is when the load is even.
+/// Maximum ratio of the p99 latency to the p99 under a uniform load.
 const P99_MOST: f64 = 1.2;
-/// The most that a node may have, times its share, where slots allow; else times what the best distribution has.
+/// Maximum ratio of a node's load to its fair share. If whole slots cannot achieve that, the limit
+/// is `OF_BEST` times the best possible ratio.
 const MOST: f64 = 1.15;
 const OF_BEST: f64 = 1.05;
-/// The part of a processor that each node may use, in thousandths.
+/// CPU quota of each node, in thousandths of a CPU.
 const PART: u64 = 200;
-/// The same where p99 is looked at: a node that has used up its part waits some milliseconds for the next, so what comes in such a time must fit.
+/// CPU quota for latency measurements, in thousandths of a CPU. A node that exhausts its quota is
+/// throttled for several milliseconds, so the quota must cover the requests that arrive in that
+/// time.
 const LOADED: u64 = 300;
 
-/// Measures with this binary; what the record says, and its figures.
+/// A benchmark part. Takes the path of the server binary and returns the report text and its
+/// figures.
 type Part = fn(&str) -> anyhow::Result<(String, Value)>;
 
-/// Which part is measured, all without one.
+/// Parses the flags and returns the selected part, or `None` for all parts.
 pub(crate) fn parse<'a>(flags: &[&'a str]) -> anyhow::Result<Option<&'a str>> {
     match *flags {
         [] => Ok(None),
@@ -64,7 +74,7 @@ pub(crate) fn parse<'a>(flags: &[&'a str]) -> anyhow::Result<Option<&'a str>> {
     }
 }
 
-/// Measures, and writes the record.
+/// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, part: Option<&str>) -> anyhow::Result<()> {
     let tool = build(root)?;
     let (mut text, mut figures) = (String::new(), json!({}));
@@ -90,7 +100,7 @@ pub(crate) fn run(root: &Path, part: Option<&str>) -> anyhow::Result<()> {
     )
 }
 
-/// Nodes of which each may use a part of a processor.
+/// A cluster whose nodes each have a CPU quota.
 struct Limited {
     cluster: Option<Cluster>,
     groups: Vec<PathBuf>,
@@ -105,7 +115,7 @@ impl Limited {
             let group = PathBuf::from(name);
             std::fs::create_dir_all(&group).context("control groups of version 1, as root")?;
             limited.groups.push(group.clone());
-            // A millisecond at a time, the least that there is.
+            // Use the smallest possible quota, 1 ms, and vary the period.
             std::fs::write(group.join("cpu.cfs_period_us"), (1_000_000 / part).to_string())?;
             std::fs::write(group.join("cpu.cfs_quota_us"), "1000")?;
             std::fs::write(group.join("cgroup.procs"), pid.to_string())?;
@@ -121,7 +131,7 @@ impl Limited {
 
 impl Drop for Limited {
     fn drop(&mut self) {
-        // A group with a process cannot be removed.
+        // Stop the nodes first: a cgroup that contains a process cannot be removed.
         drop(self.cluster.take());
         self.groups.iter().for_each(|group| drop(std::fs::remove_dir(group)));
     }
@@ -131,7 +141,7 @@ fn key(number: usize) -> Vec<u8> {
     format!("key:{number:08}").into_bytes()
 }
 
-/// Keys by how often they are asked for: the sums of their parts.
+/// A key popularity distribution, stored as cumulative weights by rank.
 struct Popularity(Vec<f64>);
 
 impl Popularity {
@@ -139,7 +149,8 @@ impl Popularity {
         Self::of((1..=KEYS).map(|rank| (rank as f64).powf(-exponent)))
     }
 
-    /// Some keys, each of another slot, have more than half of all requests.
+    /// Creates a distribution in which `count` keys, each in a different slot, get 60 % of all
+    /// requests.
     fn few(count: usize) -> Self {
         Self::of(
             (0..KEYS).map(|rank| if rank < count { KEYS as f64 * 1.5 / count as f64 } else { 1.0 }),
@@ -154,19 +165,19 @@ impl Popularity {
         Self(parts.scan(0.0, sum).collect())
     }
 
-    /// The rank of a key.
+    /// Draws the rank of a key.
     fn draw(&self, prng: &mut Prng) -> usize {
         let at = prng.below(1 << 40) as f64 / (1u64 << 40) as f64 * self.0[KEYS - 1];
         self.0.partition_point(|sum| *sum <= at).min(KEYS - 1)
     }
 }
 
-/// A client for each node, and the node of each slot.
+/// One client per node, and the primary of each slot.
 struct Clients<'c> {
     cluster: &'c Cluster,
     clients: Vec<Client>,
     primaries: Vec<usize>,
-    /// The index of the map that says so.
+    /// Index of the map from which `primaries` was built.
     idx: Option<u64>,
 }
 
@@ -181,7 +192,8 @@ impl<'c> Clients<'c> {
         Ok(clients)
     }
 
-    /// Asks for the map if there is a new one; whether there was. The whole is much to tell for a node with a tenth of a processor.
+    /// Fetches the cluster map if it has changed, and returns whether it had. The index is checked
+    /// first because the full map is expensive to serve for a node with a tenth of a CPU.
     fn learn(&mut self) -> anyhow::Result<bool> {
         let idx = Some(self.cluster.map_idx()?);
         if idx == self.idx {
@@ -199,7 +211,7 @@ impl<'c> Clients<'c> {
         Ok(true)
     }
 
-    /// Writes the keys of these numbers.
+    /// Writes a value of `len` bytes to each key in the range.
     fn store(&mut self, numbers: Range<usize>, len: usize) -> anyhow::Result<()> {
         let (value, count) = (vec![b'v'; len], numbers.len());
         let stored =
@@ -208,12 +220,13 @@ impl<'c> Clients<'c> {
         Ok(())
     }
 
-    /// How many of the keys of these numbers have a value.
+    /// Counts the keys in the range that have a value.
     fn count(&mut self, numbers: Range<usize>) -> anyhow::Result<usize> {
         self.exchange(numbers, Client::get, |client| Ok(client.got()?.is_some()))
     }
 
-    /// Asks for each key at its node, all at once; how many answers were yes.
+    /// Pipelines one request per key to the key's primary, and counts the replies for which the
+    /// reply callback returns true.
     fn exchange(
         &mut self,
         numbers: Range<usize>,
@@ -236,17 +249,17 @@ impl<'c> Clients<'c> {
         Ok(count)
     }
 
-    /// The node that has a key.
+    /// Returns the index of the key's primary.
     fn node_of(&self, key: &[u8]) -> usize {
         self.primaries[Slot::of_key(key).index()]
     }
 }
 
-/// Requests that come at a steady rate, each at the node that has its key.
+/// A load generator that sends requests at a fixed rate, each to its key's primary.
 struct Offer<'c> {
     clock: Clock,
     clients: Clients<'c>,
-    /// The node of each key.
+    /// Index of the primary of each key.
     nodes: Vec<usize>,
     prng: Prng,
 }
@@ -264,7 +277,7 @@ impl<'c> Offer<'c> {
         self.nodes = (0..KEYS).map(|number| self.clients.node_of(&key(number))).collect();
     }
 
-    /// Keys by rank: the first ones are all of one node.
+    /// Returns the key numbers in order of popularity, with the first `HOT` keys all on `node`.
     fn ranked(&self, node: usize) -> Vec<usize> {
         let its = (0..KEYS).filter(|number| self.nodes[*number] == node).take(HOT);
         let mut ranked: Vec<usize> = its.collect();
@@ -273,13 +286,13 @@ impl<'c> Offer<'c> {
         ranked
     }
 
-    /// Offers requests for [`LOOKS`] times [`LOOK`]; the median of what [`Offer::run`] tells of each.
+    /// Calls [`Offer::run`] [`LOOKS`] times, for [`LOOK`] each, and returns the median p99.
     fn look(&mut self, popularity: &Popularity, keys: &[usize]) -> anyhow::Result<f64> {
         let looks = (0..LOOKS).map(|_| self.run(popularity, keys, LOOK));
         Ok(median(&looks.collect::<anyhow::Result<Vec<_>>>()?))
     }
 
-    /// Offers requests for a while; the slowest hundredth of all batches took so long, in ms. Any error ends it.
+    /// Sends requests for `time` and returns the p99 batch latency in ms. Fails on the first error.
     fn run(
         &mut self,
         popularity: &Popularity,
@@ -291,7 +304,7 @@ impl<'c> Offer<'c> {
         Ok(p99(took))
     }
 
-    /// The same; `took` gets what each batch took.
+    /// Sends requests for `time` and appends the latency of each batch, in ms, to `took`.
     fn offer(
         &mut self,
         (popularity, keys): (&Popularity, &[usize]),
@@ -338,16 +351,16 @@ impl<'c> Offer<'c> {
     }
 }
 
-/// What the slowest hundredth took.
+/// Returns the 99th percentile.
 fn p99(mut took: Vec<f64>) -> f64 {
     took.sort_by(f64::total_cmp);
     took[took.len() * 99 / 100]
 }
 
-/// A load, and what the record calls it.
+/// A skewed load and its name in the report.
 type Skewed = (&'static str, Popularity);
 
-/// Skewed loads on three and six nodes.
+/// Measures skewed loads on three and six nodes.
 fn loads(tool: &str) -> anyhow::Result<(String, Value)> {
     let alike = [
         ("Zipf 0.99", Popularity::zipf(0.99)),
@@ -388,7 +401,8 @@ fn loads(tool: &str) -> anyhow::Result<(String, Value)> {
     Ok((text, figures))
 }
 
-/// One of them on nodes of its own, and p99 in turns with that of an even load on as many; its row, and its figures.
+/// Measures one skewed load on a new cluster, alternating with a uniform load on a cluster of the
+/// same size to compare p99. Returns the table row and the figures.
 fn balanced(
     (tool, parts): (&str, &[u64]),
     (name, popularity): &Skewed,
@@ -403,7 +417,7 @@ fn balanced(
     let before = level(cluster)?;
     offer.run(popularity, &keys, SETTLE)?;
     let (after, best) = (level(cluster)?, best(cluster)?);
-    // Half of the time there is no load, which is none to follow.
+    // Each cluster is idle half of the time from here on. The balancer must not react to that.
     cluster.command(&["balancer", "pause"])?;
     let (even, alike) = (Popularity::zipf(0.0), beside.ranked(0));
     let mut rounds = [Vec::new(), Vec::new(), Vec::new()];
@@ -431,13 +445,13 @@ fn balanced(
     Ok((row, figures))
 }
 
-/// What the node with most load has, times its share.
+/// Returns the imbalance: the load of the busiest node divided by its fair share.
 fn level(cluster: &Cluster) -> anyhow::Result<f64> {
     let plan = cluster.ask(0, "GET /v1/cluster/balancer/plan", "")?;
     plan["imbalance"].as_f64().context("a plan tells the imbalance")
 }
 
-/// What no distribution of whole slots can go below.
+/// Returns the lowest imbalance that any assignment of whole slots can reach.
 fn best(cluster: &Cluster) -> anyhow::Result<f64> {
     let load = cluster.ask(0, "GET /v1/cluster/load?slots=1", "")?;
     let cpu = |row: &Value| row["cpu"].as_f64().unwrap_or(0.0);

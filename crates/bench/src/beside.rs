@@ -1,5 +1,7 @@
-//! `cargo xtask bench beside`: how long nobody acknowledges a write after the node that has its key was lost, here and with Redis
-//! Cluster, by the same ruler on the same machine.
+//! `cargo xtask bench beside`: compares the failover time of Ringhold and Redis Cluster.
+//!
+//! Both are measured the same way on the same machine: the time from the loss of a key's primary
+//! until a write to that key is acknowledged.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -15,19 +17,19 @@ use serde_json::{Value, json};
 use crate::record::{self, median, say, text_of};
 use crate::servers::{Server, build, free_port, require};
 
-/// Primaries, each with a replica; every one is lost once.
+/// Number of primaries, each with one replica. Each primary is failed once.
 const PRIMARIES: usize = 3;
-/// The node time-outs of Redis Cluster, in ms: its default, what people set, and a short one.
+/// Redis Cluster node timeouts in ms: the default, a common setting and a short one.
 const TIMEOUTS: [u32; 3] = [15_000, 2000, 500];
-/// Whoever does not take over within this never does.
+/// Time after which a failover counts as failed.
 const RECOVERY_MAX: Duration = Duration::from_secs(60);
-/// Beyond this a port has none for the cluster bus, which is 10,000 higher.
+/// Upper bound for Redis ports, because the cluster bus listens on the port plus 10,000.
 const PORT_MAX: u16 = 50_000;
 
-/// The ways in which a node is lost.
+/// The faults to inject, and the signal for each.
 const FAULTS: [(&str, Signal); 2] = [("killed", Signal::KILL), ("frozen", Signal::STOP)];
 
-/// Measures, and writes the record.
+/// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
     require("redis-server")?;
     let tool = build(root)?;
@@ -63,7 +65,8 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
     )
 }
 
-/// Milliseconds from now until a write of `key` through this port is acknowledged.
+/// Retries a write of `key` through `port` until it is acknowledged, and returns the elapsed time
+/// in ms.
 fn wait_for(port: u16, key: &str) -> anyhow::Result<f64> {
     let (port, clock) = (port.to_string(), Clock::start());
     let write =
@@ -72,7 +75,7 @@ fn wait_for(port: u16, key: &str) -> anyhow::Result<f64> {
     Ok(clock.now().as_secs_f64() * 1e3)
 }
 
-/// What a loss of each node costs here, for each fault.
+/// Returns Ringhold's failover times in ms, for each fault and each node.
 fn ours(tool: &str) -> anyhow::Result<[Vec<f64>; 2]> {
     let mut cluster = Cluster::start(tool, None, &["256MiB"; PRIMARIES], Clock::start())?;
     let mut all = [Vec::new(), Vec::new()];
@@ -92,7 +95,7 @@ fn ours(tool: &str) -> anyhow::Result<[Vec<f64>; 2]> {
     Ok(all)
 }
 
-/// What a loss of each primary costs a Redis Cluster with this node time-out.
+/// Returns Redis Cluster's failover time in ms for each primary, with the given node timeout.
 fn theirs(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
     let folder = Folder(std::env::temp_dir().join(format!("beside-{}", std::process::id())));
     std::fs::create_dir_all(&folder.0)?;
@@ -130,7 +133,7 @@ fn theirs(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
     let mut waits = Vec::new();
     for victim in 0..PRIMARIES {
         let nodes = ask(servers[victim].port, ["cluster", "nodes"])?;
-        // "<id> <address> <flags> <its primary> … <its first slots>"
+        // Each line is `<id> <address> <flags> <primary id> … <first slot range>`.
         let rows: Vec<Vec<&str>> = nodes.lines().map(|line| line.split(' ').collect()).collect();
         let own =
             rows.iter().find(|row| row[2].starts_with("myself")).context("it knows itself")?;
@@ -148,7 +151,7 @@ fn theirs(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
     Ok(waits)
 }
 
-/// Where servers keep their files; gone when dropped.
+/// A temporary directory for server files, removed on drop.
 struct Folder(PathBuf);
 
 impl Drop for Folder {

@@ -1,6 +1,6 @@
-//! A small blocking client of RESP and memcached servers that sends many requests before it reads their answers.
+//! A minimal blocking client for RESP and memcached servers, with pipelining.
 //!
-//! Left out: everything but `GET`, `SET` and `PING`.
+//! It supports only `GET`, `SET` and `PING`.
 
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::TcpStream;
@@ -8,34 +8,34 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 
-/// Requests of [`pipelined`] on one connection before their answers are read.
+/// Number of requests that [`pipelined`] sends on a connection before it reads the replies.
 const BATCH: usize = 64;
-/// A server that is silent for so long has failed.
+/// Read and write timeout.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Bytes read at once, at least.
+/// Minimum size of the buffer passed to a read, in bytes.
 const READ_LEN: usize = 64 * 1024;
 
-/// What the server speaks.
+/// The wire protocol of a server.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Protocol {
     Resp,
     Memcached,
 }
 
-/// A connection; requests are gathered until [`Client::flush`].
+/// A connection that buffers requests until [`Client::flush`].
 #[derive(Debug)]
 pub(crate) struct Client {
     stream: TcpStream,
     protocol: Protocol,
     out: Vec<u8>,
     input: Vec<u8>,
-    /// The part of `input` that was received and not yet used.
+    /// `input[from..to]` has been received but not yet consumed.
     from: usize,
     to: usize,
 }
 
 impl Client {
-    /// Connects to a port of this machine.
+    /// Connects to `port` on localhost.
     pub(crate) fn open(port: u16, protocol: Protocol) -> anyhow::Result<Self> {
         let stream = TcpStream::connect(("127.0.0.1", port)).context("no connection")?;
         stream.set_nodelay(true)?;
@@ -44,7 +44,7 @@ impl Client {
         Ok(Self { stream, protocol, out: vec![], input: vec![], from: 0, to: 0 })
     }
 
-    /// Gathers a read.
+    /// Queues a read.
     pub(crate) fn get(&mut self, key: &[u8]) {
         match self.protocol {
             Protocol::Resp => {
@@ -59,7 +59,7 @@ impl Client {
         }
     }
 
-    /// Gathers a write.
+    /// Queues a write.
     pub(crate) fn set(&mut self, key: &[u8], value: &[u8]) {
         match self.protocol {
             Protocol::Resp => {
@@ -90,14 +90,15 @@ impl Client {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// Sends what was gathered.
+    /// Sends the queued requests.
     pub(crate) fn flush(&mut self) -> anyhow::Result<()> {
         self.stream.write_all(&self.out)?;
         self.out.clear();
         Ok(())
     }
 
-    /// Reads the answer to a write: whether the server stored it or had no room.
+    /// Reads the reply to a write. Returns true if the value was stored, and false if it was
+    /// rejected as out of memory or with `TRYAGAIN`.
     pub(crate) fn stored(&mut self) -> anyhow::Result<bool> {
         let len = self.line()?;
         let line = &self.input[self.from..self.from + len];
@@ -113,7 +114,7 @@ impl Client {
         Ok(is_stored)
     }
 
-    /// Reads the answer to a read: the value, or `None` when there is none.
+    /// Reads the reply to a read. Returns the value, or `None` on a miss.
     pub(crate) fn got(&mut self) -> anyhow::Result<Option<&[u8]>> {
         let len = self.line()?;
         let line = &self.input[self.from..self.from + len];
@@ -139,7 +140,7 @@ impl Client {
         Ok(Some(&self.input[value]))
     }
 
-    /// Asks whether the server is there (RESP) and waits for the answer.
+    /// Sends a RESP `PING` and waits for the reply.
     pub(crate) fn ping(&mut self) -> anyhow::Result<()> {
         self.out.extend_from_slice(b"PING\r\n");
         self.flush()?;
@@ -149,7 +150,7 @@ impl Client {
         Ok(())
     }
 
-    /// The length of the next line, which is received whole.
+    /// Buffers a complete line and returns its length without the CRLF.
     fn line(&mut self) -> anyhow::Result<usize> {
         let mut seen = 0;
         loop {
@@ -162,7 +163,7 @@ impl Client {
         }
     }
 
-    /// Receives until `len` bytes are there.
+    /// Reads from the socket until at least `len` unconsumed bytes are buffered.
     fn need(&mut self, len: usize) -> anyhow::Result<()> {
         if self.from == self.to {
             (self.from, self.to) = (0, 0);
@@ -176,7 +177,7 @@ impl Client {
                 self.input.resize(self.to + len.max(READ_LEN), 0);
             }
             let count = match self.stream.read(&mut self.input[self.to..]) {
-                // A process that was stopped and goes on.
+                // Occurs when the process is stopped and then resumed.
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 other => other?,
             };
@@ -187,8 +188,10 @@ impl Client {
     }
 }
 
-/// Sends a request for each of `items` by `ask`, in batches over all connections in turn, and hands each answer to
-/// `answer`: while the server works on one connection the next batch is made for another.
+/// Sends a request for each of `items` and handles each reply, using the two callbacks.
+///
+/// Batches go to the connections in round-robin order, so the next batch is built while the server
+/// processes the previous one.
 pub(crate) fn pipelined<T: Copy>(
     clients: &mut [Client],
     mut items: impl Iterator<Item = T>,

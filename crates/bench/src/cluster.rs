@@ -1,5 +1,5 @@
-//! `cargo xtask bench cluster`: what copies cost, how fast data moves and what clients notice of it, how soon all nodes know a
-//! new map.
+//! `cargo xtask bench cluster`: measures the cost of replication, the speed of migration and its
+//! effect on client latency, and the propagation time of a new cluster map.
 
 mod moves;
 mod writes;
@@ -18,12 +18,13 @@ use crate::servers::build;
 
 const PARTS: [&str; 4] = ["set", "move", "latency", "map"];
 const KNOWN_MAX_MS: f64 = 50.0;
-/// The nodes of the clusters that are timed: all vote; some do not; five vote of more.
+/// Cluster sizes for the map propagation test. They cover a cluster in which every node votes, one
+/// with non-voters, and one with five voters among more nodes.
 const SIZES: [usize; 3] = [3, 5, 9];
-/// Changes of the map that are timed.
+/// Number of map changes to time.
 const CHANGES: u64 = 50;
 
-/// Which part is measured (all without one), and in how many rounds.
+/// The part to run (all if `None`) and the number of rounds.
 #[derive(Debug)]
 pub(crate) struct Plan<'a> {
     part: Option<&'a str>,
@@ -45,7 +46,7 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Measures, and writes the record.
+/// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, plan: &Plan<'_>) -> anyhow::Result<()> {
     let tool = build(root)?;
     let (mut text, mut figures) = (String::new(), json!({}));
@@ -72,14 +73,15 @@ pub(crate) fn run(root: &Path, plan: &Plan<'_>) -> anyhow::Result<()> {
     record::write(root, (&topic, "Cluster"), &command, &text, &figures)
 }
 
-/// Three nodes whose balancer is paused: it would move slots of its own, for the noise of a machine that they share.
+/// Starts three nodes with the balancer paused. It would otherwise move slots in response to noise
+/// on the shared machine.
 fn trio(tool: &str, clock: Clock) -> anyhow::Result<Cluster> {
     let cluster = Cluster::start(tool, None, &["1GiB"; 3], clock)?;
     cluster.ask(0, "PATCH /v1/cluster/balancer", r#"{"enabled":false}"#)?;
     Ok(cluster)
 }
 
-/// Processor time that these processes have used, in µs (proc(5): fields 14 and 15 of `stat`).
+/// Returns the total CPU time of the processes in µs (fields 14 and 15 of `stat`, see proc(5)).
 fn used(pids: &[u32]) -> anyhow::Result<f64> {
     let tick_us = 1e6 / rustix::param::clock_ticks_per_second() as f64;
     let mut sum = 0.0;
@@ -93,7 +95,7 @@ fn used(pids: &[u32]) -> anyhow::Result<f64> {
     Ok(sum)
 }
 
-/// The time from asking for a change until every node has the map that it makes.
+/// Measures the time from a change request until every node has the resulting map.
 fn maps(tool: &str) -> anyhow::Result<(String, Value)> {
     let (mut rows, mut figures) = (String::new(), json!({}));
     for nodes in SIZES {
@@ -113,7 +115,7 @@ fn maps(tool: &str) -> anyhow::Result<(String, Value)> {
     Ok((text, figures))
 }
 
-/// For each of some changes how long it took until all of so many nodes knew it, in ms.
+/// Returns the propagation time in ms of each map change in a cluster of `nodes` nodes.
 fn times_of_maps(tool: &str, nodes: usize) -> anyhow::Result<Vec<f64>> {
     let clock = Clock::start();
     let cluster = Cluster::start(tool, None, &vec!["64MiB"; nodes], clock)?;

@@ -1,7 +1,9 @@
-//! `cargo xtask bench engine`: the acceptance of the engine alone (ENGINE.md, 17), without a server around it.
+//! `cargo xtask bench engine`: checks the storage engine against its performance targets, without a
+//! server.
 //!
-//! Times are processor time of the one thread, where a call is long enough to take it; ratios are taken within a round, and
-//! their median counts. Each part in a file of its own: [`lookup`], [`longest`], [`expiry`], [`slot_scan`].
+//! Times are the CPU time of a single thread wherever a call is long enough to measure that way.
+//! Ratios are computed within a round, and the median is reported. Each part has its own module:
+//! [`lookup`], [`longest`], [`expiry`], [`slot_scan`].
 
 mod expiry;
 mod longest;
@@ -16,29 +18,30 @@ use serde_json::json;
 
 use crate::record;
 
-/// Bytes of a key and of a value, where nothing else is said.
+/// Default key length in bytes.
 const KEY_LEN: usize = 32;
 const VALUE_LEN: usize = 100;
-/// What one call may do at most (ENGINE.md, G5): segments evacuated, words moved, bytes copied.
+/// Limits on the work of a single call: segments evacuated, table entries moved and bytes copied.
+/// See docs/design/engine.md.
 const EVACUATIONS_MAX: u64 = 4;
 const WORDS_MAX: u64 = 32 * 1024;
 const COPIED_MAX: u64 = 64 * 1024;
 
-/// The parts, as flags and records call them.
+/// Names of the parts, as used in flags and reports.
 const PARTS: [&str; 4] = ["lookup", "longest", "expiry", "scan"];
 
-/// What is to be run.
+/// Command-line options.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
-    /// Of the search for the longest call.
+    /// Number of operations in the search for the longest call.
     operations: u64,
     rounds: usize,
-    /// The only part to run, if not all.
+    /// The part to run, or `None` for all.
     part: Option<&'static str>,
 }
 
 impl Plan {
-    /// Reads the flags.
+    /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<Self> {
         let mut plan = Self { operations: 100_000_000, rounds: 5, part: None };
         for pair in flags.chunks(2) {
@@ -59,7 +62,7 @@ impl Plan {
     }
 }
 
-/// Runs the parts and writes the record.
+/// Runs the selected parts and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let (mut text, mut figures) = (String::new(), json!({}));
     for part in PARTS.into_iter().filter(|part| plan.part.is_none_or(|only| only == *part)) {
@@ -81,7 +84,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     record::write(root, (&topic, "Engine"), &command, &text, &figures)
 }
 
-/// The most that any of some calls did.
+/// The maximum work done by any single call.
 #[derive(Clone, Copy, Debug, Default)]
 struct Most {
     evacuations: u64,
@@ -90,20 +93,20 @@ struct Most {
 }
 
 impl Most {
-    /// Notes a call that brought the counters from `before` to `after`.
+    /// Records a call that advanced the work counters from `before` to `after`.
     fn note(&mut self, before: Work, after: Work) {
         self.evacuations = self.evacuations.max(after.evacuations - before.evacuations);
         self.words = self.words.max(after.words_moved - before.words_moved);
         self.copied = self.copied.max(after.bytes_moved - before.bytes_moved);
     }
 
-    /// Whether all is within G5, if `evacuations` segments are allowed and `copied` bytes.
+    /// Returns whether every call stayed within the given limits and `WORDS_MAX`.
     fn is_within(&self, evacuations: u64, copied: u64) -> bool {
         self.evacuations <= evacuations && self.words <= WORDS_MAX && self.copied <= copied
     }
 }
 
-/// A key of [`KEY_LEN`] bytes.
+/// Formats a number as a key of [`KEY_LEN`] bytes.
 fn key(number: u32) -> [u8; KEY_LEN] {
     let (mut key, mut left) = ([b'0'; KEY_LEN], number);
     for digit in key.iter_mut().rev() {
@@ -113,7 +116,7 @@ fn key(number: u32) -> [u8; KEY_LEN] {
     key
 }
 
-/// Nanoseconds, for figures.
+/// Converts a duration to nanoseconds, saturating on overflow.
 fn ns(duration: std::time::Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }

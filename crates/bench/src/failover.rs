@@ -1,7 +1,8 @@
-//! `cargo xtask bench failover`: what clients notice when one of three nodes dies, hangs or is cut off, and whether anything
-//! acknowledged is lost.
+//! `cargo xtask bench failover`: measures client-visible downtime when one of three nodes crashes,
+//! hangs or is partitioned, and checks that no acknowledged write is lost.
 //!
-//! The rounds are those of `ringhold_blackbox::trial`. Further runs of the same commit on the same day add to its record.
+//! The rounds are run by `ringhold_blackbox::trial`. Further runs of the same commit on the same
+//! day are merged into the same report.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -15,16 +16,17 @@ use serde_json::{Value, json};
 use crate::record::{self, say, verdict};
 use crate::servers::build;
 
-/// Keys, each with two clients.
+/// Number of keys. Each key has two clients.
 const KEYS: usize = 48;
-/// Keys without a copy on the node that goes wait no longer than this, or than before the fault.
+/// Maximum wait in ms for keys without a replica on the failed node, unless they already waited
+/// longer before the fault.
 const OTHERS_MAX_MS: f64 = 50.0;
-/// The lengths of pauses: others take over within.
+/// Shortest pause. Pauses grow by `PAUSE_STEP`, over a range that spans the failover time.
 const PAUSE_MIN: Duration = Duration::from_millis(150);
 const PAUSE_STEP: Duration = Duration::from_millis(70);
 const PAUSES: u32 = 10;
 
-/// What is to be run.
+/// Command-line options.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan<'a> {
     rounds: usize,
@@ -32,7 +34,7 @@ pub(crate) struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// Reads the flags.
+    /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&'a str]) -> anyhow::Result<Self> {
         let mut plan = Self { rounds: 10, fault: "kill" };
         for pair in flags.chunks(2) {
@@ -47,7 +49,7 @@ impl<'a> Plan<'a> {
         Ok(plan)
     }
 
-    /// The fault of a round.
+    /// Returns the fault to inject in the given round.
     fn fault(self, round: usize) -> anyhow::Result<Fault> {
         let step = u32::try_from(round)? % PAUSES;
         Ok(match self.fault {
@@ -63,7 +65,7 @@ impl<'a> Plan<'a> {
         })
     }
 
-    /// What a round does.
+    /// Describes the fault for the report, as the predicate of "one node ...".
     fn deed(self) -> &'static str {
         match self.fault {
             "kill" => "is killed (kill -9), and started again when others have taken over",
@@ -79,7 +81,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// What must be reached, in milliseconds: p50 and p99 of the time without an acknowledgement (PERFORMANCE, "Cluster").
+    /// Returns the targets for the p50 and p99 time without an acknowledgment, in ms, if the fault
+    /// has any.
     fn must(self) -> Option<[f64; 2]> {
         match self.fault {
             "kill" => Some([400.0, 1000.0]),
@@ -89,11 +92,11 @@ impl<'a> Plan<'a> {
     }
 }
 
-/// Runs the rounds and writes the record.
+/// Runs the rounds and writes the report.
 ///
 /// # Errors
 ///
-/// When an acknowledged write was lost or a read was stale, among others.
+/// Fails if an acknowledged write was lost, a read was stale, or the trial could not run.
 pub(crate) fn run(root: &Path, plan: Plan<'_>) -> anyhow::Result<()> {
     let tool = build(root)?;
     let mut trial = Trial::start(&tool, KEYS, plan.fault(0)?.needs_network())?;
@@ -129,7 +132,7 @@ fn summary(round: &Round) -> Value {
         "reads": round.reads, "late_reads": round.late_reads })
 }
 
-/// Adds figures to figures: lists grow, numbers are summed.
+/// Merges `more` into `sum`, concatenating lists and adding numbers.
 fn add(sum: &mut Value, more: &Value) {
     for (name, more) in more.as_object().into_iter().flatten() {
         let sum = &mut sum[name];
@@ -146,14 +149,14 @@ fn add(sum: &mut Value, more: &Value) {
     }
 }
 
-/// The numbers of a list, from the lowest.
+/// Returns the numbers of a JSON list in ascending order.
 fn sorted(list: &Value) -> Vec<f64> {
     let mut all: Vec<f64> = list.as_array().into_iter().flatten().flat_map(Value::as_f64).collect();
     all.sort_by(f64::total_cmp);
     all
 }
 
-/// The value below which so many hundredths of the sorted figures are.
+/// Returns the given percentile of a sorted slice.
 fn percentile(sorted: &[f64], hundredths: usize) -> f64 {
     let idx = (sorted.len() * hundredths / 100).min(sorted.len().saturating_sub(1));
     sorted.get(idx).copied().unwrap_or(f64::NAN)

@@ -1,10 +1,11 @@
-//! `cargo xtask bench hit-ratio`: the engine against simulators of policies, on generated requests and traces.
+//! `cargo xtask bench hit-ratio`: compares the engine's hit ratio with simulated eviction policies,
+//! on generated workloads and traces.
 //!
-//! Every key has a size of its own ([`requests::value_len`]). All have the same budget; the engine's covers its
-//! tables, directories and reserve, a simulator counts an entry's item and 12 bytes more and nothing else. The first
-//! quarter of the requests warms the cache up.
+//! Each key has a fixed value size ([`requests::value_len`]), and all caches get the same budget.
+//! The engine's budget also covers its tables, directories and reserve. A simulator charges only an
+//! entry's item plus 12 bytes. The first quarter of the requests is warm-up.
 //!
-//! [`servers`] compares real servers at equal memory of the whole process instead.
+//! [`servers`] instead compares real servers at equal process memory.
 
 mod engine;
 mod policies;
@@ -24,10 +25,10 @@ use policies::{Cache, Judge, Lru, S3Fifo};
 use requests::{Replay, Requests, value_len};
 use tiny::TinyLfu;
 
-/// The caches, in the order of the columns.
+/// Names of the caches, in column order.
 const NAMES: [&str; 5] = ["engine", "simulator", "S3-FIFO", "W-TinyLFU", "LRU"];
 
-/// What is to be run.
+/// Command-line options.
 #[derive(Debug)]
 pub(crate) struct Plan {
     traces: Vec<PathBuf>,
@@ -37,7 +38,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Reads the flags.
+    /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<Self> {
         let mut plan = Self { traces: vec![], budgets_mib: vec![], cores: 2, record: None };
         for pair in flags.chunks(2) {
@@ -60,7 +61,7 @@ impl Plan {
     }
 }
 
-/// Hits and bytes hit, in per cent.
+/// Hit ratio and byte hit ratio, in percent.
 type Ratio = (f64, f64);
 
 struct Row {
@@ -70,7 +71,7 @@ struct Row {
     refused: u64,
 }
 
-/// Runs the plan; prints the tables and writes the record if one is wanted.
+/// Runs the benchmark and prints the tables. Also writes a report if `--record` was given.
 pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
     let mut sources = Requests::generated();
     for path in &plan.traces {

@@ -1,8 +1,10 @@
-//! `cargo xtask bench idle`: what ten thousand idle connections cost the active ones, and what memory they take.
+//! `cargo xtask bench idle`: measures the memory of 10,000 idle connections and their effect on the
+//! latency of active ones.
 //!
-//! Active connections ask at a fixed rate; rounds with and without the idle ones take turns, and the ratio of their p99 is
-//! taken within a round. An idle connection has written and read a value before it falls silent. The memory of one is the
-//! growth of the process when all are opened: the kernel's buffers are not in it.
+//! Active connections send requests at a fixed rate. Measurements with and without the idle
+//! connections alternate, and the p99 ratio is computed within a round. Each idle connection first
+//! writes and reads one value. Memory per connection is derived from the growth of the server's
+//! resident memory, which excludes kernel buffers.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -19,23 +21,23 @@ const ACTIVE: usize = 50;
 const IDLE: u32 = 10_000;
 const KEYS: usize = 100_000;
 const LIMIT: u64 = 1 << 30;
-/// As many as the machine of the records has processors.
+/// Number of server threads. Matches the CPU count of the machine used for the published figures.
 const THREADS: usize = 2;
 const SECS: usize = 4;
-/// What must be reached: p99 with the idle ones over p99 without, and bytes of a connection.
+/// Targets: the p99 ratio with and without idle connections, and the bytes per connection.
 const RATIO_MAX: f64 = 2.0;
 const BYTES_MAX: f64 = 1024.0;
 
-/// What is to be run.
+/// Command-line options.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
     rounds: usize,
-    /// Requests a second.
+    /// Requests per second.
     rate: u32,
 }
 
 impl Plan {
-    /// Reads the flags.
+    /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<Self> {
         let mut plan = Self { rounds: 7, rate: 10_000 };
         for pair in flags.chunks(2) {
@@ -50,7 +52,7 @@ impl Plan {
     }
 }
 
-/// Runs ringhold and redis-server and writes the record.
+/// Measures Ringhold and Redis and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let tool = build(root)?;
     let mut text = format!(
@@ -69,7 +71,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     record::write(root, ("idle", "Idle connections"), &command, &text, &json!(figures))
 }
 
-/// Measures one server, adds its row and returns its figures.
+/// Measures one server, appends its table row to `text` and returns its figures.
 fn measure(program: Program, tool: &str, plan: Plan, text: &mut String) -> anyhow::Result<Value> {
     let is_ours = program == Program::Ringhold;
     let further = if is_ours { "" } else { " --maxclients 11000" };
@@ -116,14 +118,14 @@ fn measure(program: Program, tool: &str, plan: Plan, text: &mut String) -> anyho
         "cpu_us_with": of(&with, |load| load.cpu), "ratio": ratio, "bytes_per_connection": growth }))
 }
 
-/// Latencies of the active connections and the server's processor time a request, in µs.
+/// Latency percentiles of the active connections, and the server's CPU time per request, all in µs.
 struct Load {
     p50: f64,
     p99: f64,
     cpu: f64,
 }
 
-/// Opens the idle connections, each of which writes a value and reads it.
+/// Opens the idle connections. Each one writes a value and reads it back.
 fn connect(program: Program, port: u16) -> anyhow::Result<Vec<Client>> {
     let open = |_| Client::open(port, program.protocol());
     let mut clients = (0..IDLE).map(open).collect::<anyhow::Result<Vec<_>>>()?;
@@ -143,7 +145,7 @@ fn connect(program: Program, port: u16) -> anyhow::Result<Vec<Client>> {
     Ok(clients)
 }
 
-/// Asks for [`SECS`] seconds at the plan's rate.
+/// Runs the load generator for [`SECS`] seconds at the configured rate.
 fn load(tool: &str, server: &Server, plan: Plan, further: &[&str]) -> anyhow::Result<Load> {
     let output = Command::new(tool)
         .args(["bench", "--json", "--quiet", "--protocol", server.protocol])

@@ -1,6 +1,8 @@
-//! `cargo xtask bench library`: what the library's client costs beside the load generator, and how often a missing value is made.
+//! `cargo xtask bench library`: compares the cost of the client library with that of the load
+//! generator, and counts how often a missing value is loaded.
 //!
-//! The client runs in this process, on one thread; who misses a key are processes of their own ([`callers`]).
+//! The client runs on one thread of this process. The callers that miss a key run in separate
+//! processes ([`callers`]).
 
 pub(crate) mod callers;
 
@@ -25,23 +27,23 @@ use crate::clock::{now, thread_time, wait};
 use crate::record::{self, median, say, verdict};
 use crate::servers::{Server, build, free_port};
 
-/// Requests in flight: the load generator has as many on each of four connections as fit.
+/// Number of requests in flight. The load generator spreads the same number over four connections.
 pub(crate) const TASKS: usize = 64;
 pub(crate) const SECS: u64 = 2;
 pub(crate) const KEYS: usize = 100_000;
-/// How long a value takes to make.
+/// Time that the origin takes to produce a value.
 const MAKING: Duration = Duration::from_millis(100);
-/// Reads of a round with a value that expires, and of one with a value that does not.
+/// Number of reads per round, for both the expiring and the non-expiring value.
 const READS: usize = 20_000;
 const READERS: usize = 16;
-/// What must be reached.
+/// Performance targets.
 const CPU_RATIO_MAX: f64 = 1.5;
 const THROUGHPUT_RATIO_MIN: f64 = 0.6;
 const P99_RATIO_MAX: f64 = 1.1;
 const LOCAL_NANOS_MAX: f64 = 1000.0;
 const LOCAL_RATIO_MAX: f64 = 1.3;
 
-/// What is to be run.
+/// Command-line options.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
     rounds: usize,
@@ -50,7 +52,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Reads the flags.
+    /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<Self> {
         let mut plan = Self { rounds: 21, fills: 100, kills: 100 };
         for pair in flags.chunks(2) {
@@ -66,7 +68,7 @@ impl Plan {
     }
 }
 
-/// Measures, and writes the record.
+/// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let tool = build(root)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -82,10 +84,10 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     record::write(root, ("library", "The library's client"), &command, &text, &figures)
 }
 
-/// A page and its figures.
+/// The text and figures of the report being built.
 type Record<'a> = (&'a mut String, &'a mut Value);
 
-/// Processor time of an operation beside that of the load generator, and throughput.
+/// Compares the client's CPU time per request and its throughput with the load generator's.
 fn cost(tool: &str, runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Result<()> {
     let port = free_port()?;
     let flags = format!(
@@ -135,11 +137,11 @@ fn cost(tool: &str, runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> a
     Ok(())
 }
 
-/// So many reads and writes make a round in one process.
+/// Numbers of reads and writes per in-process round.
 const READ: u32 = 200_000;
 const WRITTEN: u32 = 20_000;
 
-/// What it costs to ask a node in this process, beside a cache without one.
+/// Compares the cost of requests to an in-process node with that of a plain `Cache`.
 fn local(runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Result<()> {
     let value = "x".repeat(100);
     let cache = Cache::new(256 << 20)?;
@@ -160,7 +162,8 @@ fn local(runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Resu
     let address = second.http()[0].to_string();
     let mut rows = [const { Vec::new() }; 8];
     for _ in 0..plan.rounds {
-        // All load is the first one's, so slots go to the other.
+        // Only the first node has load, so the balancer moves slots away from it. Recompute its
+        // keys each round.
         let is_own = |name: &&String| clients[1].locate(name)[0] == address;
         let own: Vec<String> = names.iter().filter(is_own).cloned().collect();
         rows[0].push(nanos_now((&names, READ), |name| cache.get(name).is_some())?);
@@ -204,7 +207,7 @@ fn local(runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Resu
     Ok(())
 }
 
-/// Settings of a node with free ports.
+/// Returns settings for a node on ephemeral ports that joins `other`, if given.
 fn settings(name: &str, other: Option<&Node>) -> anyhow::Result<Settings> {
     let mut settings = Settings::defaults(512 << 20, 1, name);
     let free: ListenAddress = "127.0.0.1:0".parse().map_err(anyhow::Error::msg)?;
@@ -216,12 +219,12 @@ fn settings(name: &str, other: Option<&Node>) -> anyhow::Result<Settings> {
     Ok(settings)
 }
 
-/// What one call takes of this thread, in ns; each must say that it did something.
+/// Returns this thread's CPU time per call in ns. Fails if a timed call returns false.
 async fn nanos(
     (names, count): (&[String], u32),
     call: impl AsyncFn(&str) -> anyhow::Result<bool>,
 ) -> anyhow::Result<f64> {
-    // Whoever is first would find its memory cold.
+    // Warm up, or the first variant measured would pay for cold CPU caches.
     for name in names.iter().take(count as usize) {
         call(name).await?;
     }
@@ -232,7 +235,7 @@ async fn nanos(
     Ok((thread_time() - before).as_secs_f64() * 1e9 / f64::from(count))
 }
 
-/// The same of a call that is not awaited.
+/// Returns this thread's CPU time per synchronous call in ns. Fails if a call returns false.
 fn nanos_now((names, count): (&[String], u32), call: impl Fn(&str) -> bool) -> anyhow::Result<f64> {
     let found = names.iter().filter(|name| call(name)).count();
     ensure!(found == names.len(), "each key has its value");
@@ -243,17 +246,17 @@ fn nanos_now((names, count): (&[String], u32), call: impl Fn(&str) -> bool) -> a
     Ok((thread_time() - before).as_secs_f64() * 1e9 / f64::from(count))
 }
 
-/// A number below this one.
+/// Draws a random number below `bound`.
 fn below(prng: &mut Prng, bound: usize) -> usize {
     usize::try_from(prng.below(bound as u64)).unwrap_or(0)
 }
 
-/// The key of this number, as the load generator has it.
+/// Formats a key in the same way as the load generator.
 pub(crate) fn name_of(number: usize) -> String {
     format!("key:{number:012}")
 }
 
-/// Makes the key of a number that of another one, as cheaply as the load generator does.
+/// Overwrites the digits of a key in place, which is as cheap as the load generator's method.
 fn rename(name: &mut [u8], mut number: usize) {
     for digit in name.iter_mut().rev().take(12) {
         *digit = b"0123456789"[number % 10];
@@ -261,7 +264,8 @@ fn rename(name: &mut [u8], mut number: usize) {
     }
 }
 
-/// Has many tasks ask one thing after the other; requests a second, and µs of this thread for each.
+/// Runs `TASKS` tasks that each send one request at a time. Returns the requests per second and
+/// this thread's CPU time per request in µs.
 pub(crate) async fn load(
     client: &Client,
     value: &str,
@@ -302,12 +306,13 @@ pub(crate) async fn load(
     Ok((f64::from(count) / past, used.as_secs_f64() * 1e6 / f64::from(count)))
 }
 
-/// The addresses of a cluster's nodes.
+/// Returns the HTTP address of each node.
 fn addresses(cluster: &Cluster) -> Vec<String> {
     cluster.doors().iter().map(|doors| doors.http.to_string()).collect()
 }
 
-/// How often a value is made that very many miss at once: while all is well, and when the node that has its key is killed meanwhile.
+/// Counts how often a value is loaded when many callers miss it at once, both in a healthy cluster
+/// and when the key's primary is killed during the load.
 fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::Result<()> {
     let mut callers = Callers::start(&addresses(cluster))?;
     writeln!(
@@ -354,7 +359,7 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::
     Ok(())
 }
 
-/// What readers notice when a popular value expires again and again.
+/// Measures read latency while a popular value expires repeatedly.
 fn expiry(
     cluster: &Cluster,
     runtime: &Runtime,
@@ -393,7 +398,7 @@ fn expiry(
     Ok(())
 }
 
-/// How long each read took.
+/// Reads `key` from several tasks and returns the latency of each read.
 async fn read_all(client: &Client, (key, ttl): (&str, Duration)) -> anyhow::Result<Vec<Duration>> {
     let make = || async {
         tokio::time::sleep(MAKING).await;
@@ -413,7 +418,8 @@ async fn read_all(client: &Client, (key, ttl): (&str, Duration)) -> anyhow::Resu
                     let begin: Instant = now();
                     ensure!(read(client.clone(), key.clone()).await?, "it is there");
                     times.push(now() - begin);
-                    // As many seconds as it takes for the value to expire some times.
+                    // Pace the reads so that the round lasts long enough for the value to expire
+                    // several times.
                     tokio::time::sleep(Duration::from_micros(500)).await;
                 }
                 anyhow::Ok(times)

@@ -1,4 +1,5 @@
-//! The benchmarks. `cargo xtask bench NAME` builds this program in release mode and runs it.
+//! Ringhold's benchmarks. `cargo xtask bench NAME` builds this program in release mode and runs it.
+//! Reports are written to `target/bench`.
 
 mod balance;
 mod beside;

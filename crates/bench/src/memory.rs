@@ -1,12 +1,16 @@
-//! `cargo xtask bench memory`: what an entry takes beyond its key and value, and what a process takes in all.
+//! `cargo xtask bench memory`: measures the memory overhead per entry and the total memory of the
+//! server process.
 //!
-//! *Overhead*: resident memory of the server's process less that of the empty process, less the bytes of the keys and
-//! values it holds, over the entries it holds. It is taken when freshly filled and after a full turnover (every key
-//! written over once, in random order, by a value of another length, so that nothing fits into the old one's place), in
-//! memory that is not full and in memory for four fifths of the entries. What a server holds in the end is read back, and
-//! every value is checked.
+//! *Overhead* is the server's resident memory, minus that of the empty process and the bytes of the
+//! stored keys and values, divided by the number of entries. It is measured after the initial fill
+//! and after a full turnover. A turnover overwrites every key once, in random order, with a value
+//! of a different length, so that no value can reuse its predecessor's allocation.
 //!
-//! The parts in files of their own: [`churn`], large and small values under idle connections; [`start`], a fresh process.
+//! Each server runs once with ample memory and once with memory for four fifths of the entries. At
+//! the end every remaining value is read back and verified.
+//!
+//! [`churn`] measures peak memory under mixed value sizes with idle connections, and [`start`]
+//! measures a fresh process.
 
 mod churn;
 mod start;
@@ -24,41 +28,40 @@ use crate::client::{Client, pipelined};
 use crate::record::{self, say, verdict};
 use crate::servers::{Program, build};
 
-/// Bytes of a key.
+/// Key length in bytes.
 const KEY_LEN: usize = 32;
-/// Bytes of a value when it is written first, and of the shortest and the longest that is written over it.
+/// Initial value length in bytes. `LENS` is the range of lengths for overwrites.
 const FIRST_LEN: usize = 100;
 const LENS: (usize, usize) = (80, 120);
-/// Threads of ringhold and memcached.
+/// Thread count for Ringhold and memcached.
 const THREADS: usize = 2;
-/// Connections of the load.
+/// Number of client connections.
 const CONNECTIONS: usize = 4;
-/// What must be reached after a turnover (ENGINE.md, 17), in bytes.
+/// Target for the overhead per entry after a turnover, in bytes.
 const OVERHEAD_MAX: f64 = 26.0;
-/// Full memory has room for this share of what the entries take in memory that is not full.
+/// Memory limit of the constrained run, as a fraction of the memory used in the ample run.
 const FULL_SHARE: (u64, u64) = (4, 5);
 
-/// What is to be run.
+/// Command-line options.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
     entries: u32,
-    /// How often every key is written over.
+    /// Number of times that every key is overwritten.
     rounds: u32,
-    /// By what.
     lens: Lens,
 }
 
-/// The lengths of the values that are written over the first ones.
+/// The lengths of the values that overwrite the initial ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Lens {
-    /// That of the first ones.
+    /// The initial length.
     Same,
-    /// Drawn, and never so near the one before that it would fit into its place.
+    /// A random length whose allocation size differs from that of the previous value.
     Other,
 }
 
 impl Plan {
-    /// Reads the flags.
+    /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<Self> {
         let mut plan = Self { entries: 10_000_000, rounds: 1, lens: Lens::Other };
         for pair in flags.chunks(2) {
@@ -75,7 +78,7 @@ impl Plan {
     }
 }
 
-/// Runs everything and writes the record.
+/// Runs every part and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let tool = build(root)?;
     let (start_text, start) = start::run(&tool)?;
@@ -101,16 +104,16 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     record::write(root, (name, "Memory"), &command, &text, &figures)
 }
 
-/// Resident memory of one server, in bytes.
+/// Resident memory measurements of one server, in bytes.
 struct Row {
     program: Program,
     limit_mib: u64,
     empty: u64,
-    /// When filled, if everything was kept.
+    /// Resident memory after the initial fill, or `None` if any entry was evicted.
     filled: Option<u64>,
     turned: u64,
     entries: u32,
-    /// Bytes of the keys and values held in the end.
+    /// Total bytes of the keys and values stored at the end.
     held: u64,
 }
 
@@ -139,7 +142,7 @@ fn as_u64(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
-/// Fills a server, writes over everything and reads back what is there.
+/// Fills a server, overwrites every key and reads back the remaining entries.
 fn overhead(program: Program, tool: &str, plan: Plan, limit_mib: u64) -> anyhow::Result<Row> {
     let server = program.start(tool, limit_mib << 20, THREADS)?;
     let open = |_| Client::open(server.port, program.protocol());
@@ -164,7 +167,7 @@ fn overhead(program: Program, tool: &str, plan: Plan, limit_mib: u64) -> anyhow:
     Ok(Row { program, limit_mib, empty, filled, turned, entries, held })
 }
 
-/// Writes the values of `round`; how many were refused.
+/// Writes the values for `round` and returns the number of rejected writes.
 fn write(
     clients: &mut [Client],
     numbers: impl Iterator<Item = u32>,
@@ -182,7 +185,8 @@ fn write(
     Ok(refused)
 }
 
-/// Reads every key: how many there are, and the bytes of their keys and values, which must be those of the last round.
+/// Reads every key and verifies that its value is from the last round. Returns the number of
+/// entries and the total bytes of their keys and values.
 fn held(clients: &mut [Client], plan: Plan) -> anyhow::Result<(u32, u64)> {
     let (mut entries, mut bytes, mut value) = (0, 0, Vec::new());
     let get = |client: &mut Client, number: u32| client.get(&key(number));
@@ -207,7 +211,8 @@ fn key(number: u32) -> [u8; KEY_LEN] {
     key
 }
 
-/// The length of a key's value in a round: drawn, and never so near the one before that it would fit into its place.
+/// Returns the length of a key's value in `round`. The length is random, but never rounds to the
+/// same allocation size as in the previous round.
 fn value_len(number: u32, round: u32) -> usize {
     let mut len = FIRST_LEN;
     for round in 1..=round {

@@ -1,4 +1,5 @@
-//! `cargo xtask bench operations`: whether clients notice that an operator changes the cluster, and how much data moves.
+//! `cargo xtask bench operations`: measures how planned cluster changes affect clients, and how
+//! much data they move.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -11,12 +12,12 @@ use serde_json::json;
 use crate::record::{self, verdict};
 use crate::servers::build;
 
-/// Keys, each with two clients.
+/// Number of keys. Each key has two clients.
 const KEYS: usize = 24;
-/// The most that may move beside the least that has to.
+/// Maximum ratio of moved replicas to the theoretical minimum.
 const MOVED_MAX: f64 = 1.05;
 
-/// In this order, which ends with the cluster that it began with.
+/// The changes, in an order that restores the original cluster.
 const CHANGES: [(Change, &str); 5] = [
     (Change::Add, "a fourth node is added"),
     (Change::Drain, "it is drained, and stays"),
@@ -25,7 +26,7 @@ const CHANGES: [(Change, &str); 5] = [
     (Change::Restart, "three nodes are restarted in turn"),
 ];
 
-/// How often each change is made.
+/// Parses the flags and returns the number of rounds.
 pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<usize> {
     match *flags {
         [] => Ok(5),
@@ -34,11 +35,11 @@ pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<usize> {
     }
 }
 
-/// Makes the changes and writes the record.
+/// Applies the changes and writes the report.
 ///
 /// # Errors
 ///
-/// When a change is not made, or an acknowledged write was lost.
+/// Fails if a change does not complete or an acknowledged write is lost.
 pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
     let tool = build(root)?;
     let mut trial = Trial::start(&tool, KEYS, false)?;

@@ -1,9 +1,13 @@
-//! `cargo xtask bench peers`: the server's CPU per request, ours against a peer's, in one run.
+//! `cargo xtask bench peers`: compares Ringhold's CPU time per request with that of Redis,
+//! memcached and nginx.
 //!
-//! Servers run on CPU 0, the load on CPU 1, and take turns A B A B; the ratio peer / ours is taken within
-//! a round, and the median counts (PERFORMANCE.md). nginx answers from its configuration (`return 200`), the cheapest it can do, and as
-//! the cache that it is (`proxy_cache` in memory, 10,000 keys). Latency is that of both at one offered rate, half of what the
-//! slower one can do, from the time at which a request was to be sent; of cases without pipelining.
+//! Servers run on CPU 0 and the load generator on CPU 1. The two servers of a case alternate (A B A
+//! B). The ratio peer / Ringhold is computed within a round, and the median is reported (see
+//! docs/performance.md). nginx is measured in two modes: with a static `return 200`, its cheapest
+//! path, and as a cache (`proxy_cache` in memory, 10,000 keys).
+//!
+//! Cases without pipelining also measure latency, from each request's scheduled send time. Both
+//! servers get the same offered rate, which is half of the slower server's throughput.
 
 use std::fmt::Write as _;
 use std::io::Write as _;
@@ -16,7 +20,8 @@ use serde_json::{Value, json};
 use crate::record;
 use crate::servers::{Server, build, free_port, require};
 
-/// A comparison: name, peer, flags of the load, what must be reached, what we want.
+/// A comparison: its name, the peer, the load generator flags, the required ratio and the goal
+/// ratio.
 struct Case(&'static str, Peer, &'static str, f64, f64);
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -34,7 +39,7 @@ impl Peer {
 }
 
 const PIPELINE: &str = "--pipeline";
-/// For so long latency is measured.
+/// Duration of a latency measurement in seconds.
 const LATENCY_SECS: u32 = 3;
 const CASES: &[Case] = &[
     Case("get-1", Peer::Redis, "1", 1.25, 1.4),
@@ -51,7 +56,7 @@ const CASES: &[Case] = &[
     Case("connections-1000", Peer::Redis, "1 --connections 1000", 1.35, 1.5),
 ];
 
-/// Runs the cases whose name is `only` (all without it) and writes the record.
+/// Runs the case named `only`, or all cases, and writes the report.
 pub(crate) fn run(root: &Path, only: Option<&str>, rounds: usize, secs: u32) -> anyhow::Result<()> {
     ensure!(rounds > 0, "at least one round");
     let ours = build(root)?;
@@ -66,7 +71,8 @@ pub(crate) fn run(root: &Path, only: Option<&str>, rounds: usize, secs: u32) -> 
     record(root, &rows)
 }
 
-/// Loads `a` and `b` in turns; ratios of B's CPU per request to A's.
+/// Loads `a` and `b` alternately and returns the case's figures. Ratios are `b`'s CPU time per
+/// request divided by `a`'s.
 fn compare(
     tool: &Path,
     case: &Case,
@@ -109,7 +115,7 @@ fn compare(
         "latency_us": latency }))
 }
 
-/// CPU µs per request, as a load has reported them.
+/// Returns the server's CPU time per request in µs from a load report.
 fn cpu(report: &Value) -> anyhow::Result<f64> {
     number(&report["server_cpu_us"], "total")
 }
@@ -118,7 +124,7 @@ fn number(of: &Value, name: &str) -> anyhow::Result<f64> {
     of[name].as_f64().with_context(|| format!("the load reports no {name}"))
 }
 
-/// What a load with `flags` on `server` reports.
+/// Runs the load generator against `server` and returns its JSON report.
 fn load(tool: &Path, server: &Server, flags: &str, secs: u32) -> anyhow::Result<Value> {
     let address = format!("127.0.0.1:{}", server.port);
     let (pid, duration) = (server.pid().to_string(), format!("{secs}s"));
@@ -160,8 +166,8 @@ fn start_peer(peer: Peer) -> anyhow::Result<Server> {
     }
 }
 
-/// nginx as one process that is master and worker, so that its CPU time is all there is. As a cache it has itself behind
-/// it, which is asked once for each key.
+/// Starts nginx as a single process, so that one PID accounts for all of its CPU time. In cache
+/// mode the same process is also the origin, which is requested once per key.
 fn start_nginx(peer: Peer, port: u16) -> anyhow::Result<Server> {
     let value = "v".repeat(100);
     let answer =
@@ -186,7 +192,7 @@ fn start_nginx(peer: Peer, port: u16) -> anyhow::Result<Server> {
         "daemon off; master_process off; worker_processes 1; error_log stderr; pid {};\n\
          events {{ worker_connections 4096; }}\n\
          http {{ access_log off; keepalive_requests 1000000000;\n{servers} }}\n",
-        // It removes this file when it ends.
+        // nginx removes this file on exit.
         folder.join("pid").display()
     );
     let file = folder.join("nginx.conf");

@@ -1,8 +1,14 @@
-//! `cargo xtask bench placement`: the ring beside ketama, jump and rendezvous hashing.
+//! `cargo xtask bench placement`: compares Ringhold's ring with ketama, jump and rendezvous
+//! hashing.
 //!
-//! Three questions for clusters of equal nodes: how even the nodes are (most over mean), how much moves when one node joins or leaves (over the share of that node: what must
-//! move), and how long a look-up takes. The ring places 16384 slots with one copy and looks up in the table of slots; the others, which place keys, are given each slot's number as a key, so that
-//! all answer the same question. Their look-ups are what their users run: no table. The first node is the one that leaves; jump hashing, which can lose only its last node, loses the last.
+//! For clusters of equal nodes it measures balance (the fullest node relative to the mean),
+//! movement when a node joins or leaves (relative to that node's share, which is the minimum), and
+//! lookup time.
+//!
+//! The ring places 16384 slots with one replica and looks them up in the slot table. The other
+//! algorithms place keys, so they are given each slot number as a key. Their lookups use no table,
+//! as in normal use. The first node is the one that leaves, except with jump hashing, which can
+//! only remove the last node.
 
 use std::fmt::Write as _;
 use std::hint::black_box;
@@ -24,21 +30,23 @@ use crate::clock::thread_time;
 use crate::record::{self, median, say, verdict};
 
 const NODES: [usize; 4] = [3, 10, 100, 1000];
-/// Look-ups of a round; rendezvous hashing, which looks at every node, does fewer.
+/// Number of lookups per round. Rendezvous hashing does fewer, because each lookup visits every
+/// node.
 const LOOKUPS: u64 = 1 << 20;
-/// What must be reached: moved over the minimum, most over mean where whole slots allow it, a plan of 1000 nodes, a look-up.
+/// Targets for movement relative to the minimum, the planning time for 1000 nodes, and the lookup
+/// time.
 const MOVED_MAX: f64 = 1.05;
 const PLAN_MS_MAX: f64 = 100.0;
 const LOOKUP_NS_MAX: f64 = 5.0;
 
-/// What is to be run.
+/// Command-line options.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Plan {
     rounds: usize,
 }
 
 impl Plan {
-    /// Reads the flags.
+    /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<Self> {
         let mut plan = Self { rounds: 5 };
         for pair in flags.chunks(2) {
@@ -52,7 +60,7 @@ impl Plan {
     }
 }
 
-/// What is found out about one way of placing slots on so many nodes.
+/// The results for one algorithm and cluster size.
 struct Figures {
     most: f64,
     joined: f64,
@@ -60,7 +68,7 @@ struct Figures {
     lookup_ns: f64,
 }
 
-/// Measures all and writes the record.
+/// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let mut text = "Equal nodes, 16384 slots, one copy of each. *Most*: slots of the fullest node over the mean. *Joins*, *leaves*: slots that \
                     change their node when one joins or leaves, over the slots of that node's share, which must move. Look-ups: ns of \
@@ -101,7 +109,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     record::write(root, ("placement", "Placement"), &command, &text, &all)
 }
 
-/// Names of nodes.
+/// Generates node names.
 fn names(nodes: usize) -> Vec<String> {
     (0..nodes).map(|idx| format!("node-{idx}")).collect()
 }
@@ -166,12 +174,12 @@ fn of_hash<H: Hash>(nodes: usize, rounds: usize) -> Figures {
     }
 }
 
-/// The fullest node over the mean.
+/// Returns the slot count of the fullest node divided by the mean.
 fn most(held: &[u64]) -> f64 {
     held.iter().copied().max().unwrap_or(0) as f64 / share(held.len())
 }
 
-/// The slots of one of so many equal nodes.
+/// Returns the mean number of slots per node.
 fn share(nodes: usize) -> f64 {
     f64::from(SLOTS) / nodes as f64
 }
@@ -180,7 +188,7 @@ fn lookup_ns(rounds: usize, count: u64, lookup: impl Fn(u64) -> usize) -> f64 {
     let round = |_| {
         let start = thread_time();
         for number in 0..count {
-            // An odd step visits all slots, not in order.
+            // An odd stride visits every slot in a scattered order.
             black_box(lookup(black_box(number.wrapping_mul(7919))));
         }
         (thread_time() - start).as_nanos() as f64 / count as f64
@@ -188,7 +196,8 @@ fn lookup_ns(rounds: usize, count: u64, lookup: impl Fn(u64) -> usize) -> f64 {
     median(&(0..rounds).map(round).collect::<Vec<f64>>())
 }
 
-/// How long it takes to place two copies of every slot on 1000 nodes, and to find the way there.
+/// Measures the time to place two replicas of every slot on 1000 nodes and to compute the migration
+/// plan.
 fn plans(rounds: usize) -> anyhow::Result<(String, Value)> {
     let names = names(1001);
     let fresh = vec![Owners::NONE; usize::from(SLOTS)];
@@ -215,7 +224,8 @@ fn plans(rounds: usize) -> anyhow::Result<(String, Value)> {
     Ok((text, figures))
 }
 
-/// What clients of the Redis Cluster protocol get to know, and keep: the ranges of slots with one primary, and their list.
+/// Measures the slot map that Redis Cluster clients fetch and store: the number of slot ranges and
+/// the size of the `CLUSTER SLOTS` reply.
 fn ranges() -> anyhow::Result<(String, Value)> {
     let mut text = "\nRanges of slots with one primary, two copies of each, and the bytes of `CLUSTER SLOTS`: placed at once, grown node by \
                     node, and after one has left and another come, 20 times.\n\n\
@@ -244,14 +254,14 @@ fn ranges() -> anyhow::Result<(String, Value)> {
     Ok((text, figures.into()))
 }
 
-/// How many ranges `CLUSTER SLOTS` has, and its length in bytes.
+/// Returns the number of ranges in `CLUSTER SLOTS` and the reply's length in bytes.
 fn cluster_slots(owners: &[Owners]) -> (usize, usize) {
     let (mut count, mut list) = (0, Vec::new());
     let mut reply = Encoder::new(&mut list, Protocol::Two);
     for _range in owners.chunk_by(|one, next| one.primary() == next.primary()) {
         count += 1;
         reply.array(3);
-        // Four digits for each slot, nearly right.
+        // Approximate every slot number as four digits.
         reply.integer(1000);
         reply.integer(1000);
         reply.array(4);

@@ -1,4 +1,4 @@
-//! What a measurement leaves behind: a page and its figures, in target/bench/.
+//! Writes benchmark reports, as Markdown and JSON, to `target/bench`.
 
 use std::io::Write as _;
 use std::path::Path;
@@ -7,7 +7,8 @@ use std::process::Command;
 use anyhow::Context;
 use serde_json::{Value, json};
 
-/// Writes `target/bench/DATE-TOPIC.md` and `.json`. The page opens with `title`, the date, commit, machine and `command`.
+/// Writes `target/bench/DATE-TOPIC.md` and `.json`, and prints the Markdown. The report starts with
+/// `title`, the date, the commit, the machine and `command`.
 pub(crate) fn write(
     root: &Path,
     (topic, title): (&str, &str),
@@ -31,7 +32,7 @@ pub(crate) fn write(
     Ok(())
 }
 
-/// The figures of today's record on this topic, if it is of this commit.
+/// Returns the figures of today's report on `topic`, if it was made at the current commit.
 pub(crate) fn earlier(root: &Path, topic: &str) -> anyhow::Result<Option<Value>> {
     let date = text_of("date", &["+%F"])?;
     let path = root.join("target/bench").join(format!("{date}-{topic}.json"));
@@ -41,42 +42,43 @@ pub(crate) fn earlier(root: &Path, topic: &str) -> anyhow::Result<Option<Value>>
     Ok(is_ours.then(|| record["figures"].take()))
 }
 
-/// Says on the terminal how far a measurement is.
+/// Prints a progress line to stderr.
 pub(crate) fn say(line: &str) -> anyhow::Result<()> {
     writeln!(std::io::stderr(), "{line}").context("the terminal")
 }
 
-/// `met` or `**missed**`.
+/// Returns `met` or `**missed**`.
 pub(crate) fn verdict(is_met: bool) -> &'static str {
     if is_met { "met" } else { "**missed**" }
 }
 
-/// The middle one of some figures.
+/// Returns the median, or NaN if `figures` is empty.
 pub(crate) fn median(figures: &[f64]) -> f64 {
     let mut sorted = figures.to_vec();
     sorted.sort_by(f64::total_cmp);
     sorted.get(sorted.len() / 2).copied().unwrap_or(f64::NAN)
 }
 
-/// Their median, and in parentheses the least and the greatest, with so many decimals.
+/// Formats figures as `median (min–max)` with the given number of decimals.
 pub(crate) fn with_spread(figures: &[f64], decimals: usize) -> String {
     let low = figures.iter().copied().fold(f64::INFINITY, f64::min);
     let high = figures.iter().copied().fold(f64::NEG_INFINITY, f64::max);
     format!("{:.decimals$} ({low:.decimals$}–{high:.decimals$})", median(figures))
 }
 
-/// What a program prints.
+/// Runs a program and returns its trimmed standard output.
 pub(crate) fn text_of(program: &str, flags: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(program).args(flags).output().with_context(|| program.to_owned())?;
     Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }
 
-/// Ticks of all processors so far, and how many of them the host gave to others.
+/// Returns the total clock ticks of all CPUs since boot, and the steal ticks among them.
 pub(crate) fn processor_ticks() -> anyhow::Result<[u64; 2]> {
     let text = std::fs::read_to_string("/proc/stat")?;
     let line = text.lines().next().unwrap_or_default();
     let ticks: Vec<u64> = line.split_whitespace().skip(1).flat_map(str::parse).collect();
-    // The last two are in the first two already (proc_stat(5)).
+    // Skip the last two fields (guest time), which the first two already include. See
+    // `proc_stat(5)`.
     Ok([ticks.iter().take(8).sum(), ticks.get(7).copied().context("steal time")?])
 }
 

@@ -1,4 +1,4 @@
-//! Servers under measurement: started by hand on free ports of this machine, stopped when dropped.
+//! Starts the servers under test on free local ports and stops them on drop.
 
 use std::net::{TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
@@ -10,23 +10,23 @@ use anyhow::{Context, bail, ensure};
 use crate::client::Protocol;
 use crate::clock;
 
-/// How long a server may take until it listens.
+/// Number of times to poll, at intervals of `LOOK_PERIOD`, for a starting server to listen.
 const START_LOOKS: usize = 500;
 const LOOK_PERIOD: Duration = Duration::from_millis(10);
 
-/// A cache that can be started with a limit for its entries.
+/// A cache server that can be started with a memory limit.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 pub(crate) enum Program {
     Ringhold,
-    /// Evicts the least recently used of five.
+    /// Redis with LRU eviction over five samples.
     RedisLru,
-    /// Evicts the least frequently used of five.
+    /// Redis with LFU eviction over five samples.
     RedisLfu,
     Memcached,
 }
 
 impl Program {
-    /// What it is called in records.
+    /// Returns the name used in reports.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Ringhold => "ringhold",
@@ -36,7 +36,7 @@ impl Program {
         }
     }
 
-    /// What it speaks.
+    /// Returns the server's wire protocol.
     pub(crate) fn protocol(self) -> Protocol {
         match self {
             Self::Ringhold | Self::RedisLru | Self::RedisLfu => Protocol::Resp,
@@ -44,12 +44,13 @@ impl Program {
         }
     }
 
-    /// Starts it with `limit` bytes for entries (memcached: rounded up to MiB); redis has one thread whatever `threads`.
+    /// Starts the server with a memory limit of `limit` bytes, rounded up to whole MiB for
+    /// memcached. Redis ignores `threads` and uses one.
     pub(crate) fn start(self, tool: &str, limit: u64, threads: usize) -> anyhow::Result<Server> {
         self.start_with(tool, limit, threads, "")
     }
 
-    /// The same with further flags.
+    /// Starts the server as `start` does, with additional flags.
     pub(crate) fn start_with(
         self,
         tool: &str,
@@ -88,17 +89,17 @@ impl Program {
     }
 }
 
-/// A running server; killed when dropped.
+/// A running server, killed on drop.
 #[derive(Debug)]
 pub(crate) struct Server {
     child: Child,
-    /// Where it listens on 127.0.0.1.
+    /// Listening port on 127.0.0.1.
     pub(crate) port: u16,
-    /// The load generator's name of what it speaks there.
+    /// The port's protocol, as the load generator's `--protocol` names it.
     pub(crate) protocol: &'static str,
-    /// Whether it stores what it is given.
+    /// Whether the server stores the values written to it.
     pub(crate) has_keys: bool,
-    /// What it leaves behind.
+    /// A directory to remove on drop.
     pub(crate) folder: Option<PathBuf>,
 }
 
@@ -113,7 +114,8 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Starts `program` with `flags` (split at spaces), on one processor or on all, and waits until it listens.
+    /// Starts `program` with the space-separated `flags`, pinned to `cpu` if given, and waits until
+    /// it listens.
     pub(crate) fn start(
         program: &str,
         flags: &str,
@@ -133,14 +135,14 @@ impl Server {
         bail!("{program} does not listen")
     }
 
-    /// Starts `program` and does not wait for it.
+    /// Starts `program` without waiting for it to listen.
     pub(crate) fn spawn(
         program: &str,
         flags: &str,
         (port, protocol): (u16, &'static str),
         cpu: Option<usize>,
     ) -> anyhow::Result<Self> {
-        // taskset becomes the program: the child's id is the server's.
+        // `taskset` execs the program, so the child's PID is the server's.
         let mut command = match cpu {
             Some(cpu) => {
                 let mut command = Command::new("taskset");
@@ -155,7 +157,7 @@ impl Server {
         Ok(Self { child, port, protocol, has_keys: true, folder: None })
     }
 
-    /// The processor time that its threads have taken, in nanoseconds.
+    /// Returns the total CPU time of the server's threads in nanoseconds.
     pub(crate) fn cpu_nanos(&self) -> anyhow::Result<u64> {
         let mut sum = 0;
         for thread in std::fs::read_dir(format!("/proc/{}/task", self.pid()))? {
@@ -166,12 +168,13 @@ impl Server {
         Ok(sum)
     }
 
-    /// The process' id.
+    /// Returns the process ID.
     pub(crate) fn pid(&self) -> u32 {
         self.child.id()
     }
 
-    /// A line of its `/proc/PID/status` in KiB, such as `VmRSS` (resident memory now) or `VmHWM` (the most so far).
+    /// Returns a field of the server's `/proc/PID/status` in KiB, such as `VmRSS` (current resident
+    /// memory) or `VmHWM` (its peak).
     pub(crate) fn status_kib(&self, field: &str) -> anyhow::Result<u64> {
         let text = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
         let mut lines = text.lines().filter_map(|line| line.split_once(':'));
@@ -179,7 +182,8 @@ impl Server {
         value.trim().trim_end_matches(" kB").parse().context("a number of KiB")
     }
 
-    /// Resident memory in bytes, once it stays the same for a second (to a thousandth; at most ten seconds).
+    /// Returns the resident memory in bytes once it changes by at most 0.1 % in a second, or after
+    /// ten seconds.
     pub(crate) fn settled_rss(&self) -> anyhow::Result<u64> {
         let mut last = self.status_kib("VmRSS")?;
         for _ in 0..10 {
@@ -194,7 +198,7 @@ impl Server {
     }
 }
 
-/// Builds the release of ringhold; its path.
+/// Builds the release binary of Ringhold and returns its path.
 pub(crate) fn build(root: &Path) -> anyhow::Result<String> {
     let tool = root.join("target/release/ringhold");
     let status = Command::new(env!("CARGO"))
@@ -205,7 +209,7 @@ pub(crate) fn build(root: &Path) -> anyhow::Result<String> {
     Ok(tool.to_string_lossy().into_owned())
 }
 
-/// Fails, and says what to install, unless `program` can be run.
+/// Checks that `program` can be run. The error names the package to install.
 pub(crate) fn require(program: &str) -> anyhow::Result<()> {
     if Command::new(program).arg("-v").output().is_err() {
         bail!("{program} is missing: apt-get install {program}");
@@ -213,7 +217,7 @@ pub(crate) fn require(program: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// A port that nobody listened on just now.
+/// Returns a port that was free at the time of the call.
 pub(crate) fn free_port() -> anyhow::Result<u16> {
     Ok(TcpListener::bind("127.0.0.1:0")?.local_addr()?.port())
 }

@@ -1,4 +1,5 @@
-//! The engine as a node has it: all shards of one budget, room made as a node makes it, without locks.
+//! The storage engine as a node uses it, but without locks: all shards share one budget and evict
+//! for each other.
 
 use std::sync::Arc;
 
@@ -12,14 +13,14 @@ use ringhold_types::id::NamespaceId;
 use ringhold_types::slot::Slot;
 use ringhold_types::time::UnixTime;
 
-/// The namespace that everything is in.
+/// The namespace of all entries.
 pub(crate) const NS: NamespaceId = NamespaceId::DEFAULT;
-/// A time to begin at.
+/// The initial simulated time.
 pub(crate) const START: UnixTime = UnixTime(1_800_000_000_000);
-/// How often room is made for one write before it counts as refused.
+/// Maximum number of attempts, with an eviction after each, before a write counts as rejected.
 const ATTEMPTS_MAX: usize = 1000;
 
-/// A log that stamps and lets everything go.
+/// A replication log stub that assigns versions and allows every removal.
 #[derive(Debug, Default)]
 pub(crate) struct Stamps(u64);
 
@@ -34,7 +35,7 @@ impl Log for Stamps {
     }
 }
 
-/// All shards of a node.
+/// All shards of one node.
 #[derive(Debug)]
 pub(crate) struct Shards {
     pub(crate) all: Vec<Shard>,
@@ -45,7 +46,7 @@ pub(crate) struct Shards {
 }
 
 impl Shards {
-    /// Empty shards with `limit` bytes.
+    /// Creates empty shards with a shared limit of `limit` bytes.
     pub(crate) fn new(limit: u64, cores: usize) -> anyhow::Result<Self> {
         let geometry = Geometry::new(&EngineConfig { limit, cores, value_len_max: None })
             .context("the limit")?;
@@ -56,13 +57,13 @@ impl Shards {
         Ok(Self { all, budget, geometry, seed, log: Stamps::default() })
     }
 
-    /// The shard of a key.
+    /// Returns the shard that holds a key.
     #[inline]
     pub(crate) fn of(&self, at: KeyHash) -> &Shard {
         &self.all[self.geometry.shard_of(at.slot)]
     }
 
-    /// Stores a value; false when it was refused.
+    /// Stores a value. Returns false if the write was rejected.
     pub(crate) fn put(
         &mut self,
         key: &[u8],
@@ -87,7 +88,7 @@ impl Shards {
     }
 }
 
-/// Plain bytes.
+/// Builds a `Put` for a plain byte value.
 pub(crate) fn put_of(value: &[u8], deadlines: Deadlines) -> Put<'_> {
     Put {
         value: Value::Bytes(value),

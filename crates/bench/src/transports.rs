@@ -1,4 +1,5 @@
-//! `cargo xtask bench transports`: what the library's client costs over HTTP and over RESP, itself and the node that it asks.
+//! `cargo xtask bench transports`: compares the client library over HTTP and RESP, by CPU cost to
+//! both the client and the node.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -12,7 +13,7 @@ use crate::library::{KEYS, SECS, TASKS, load, name_of};
 use crate::record::{self, median, say, verdict};
 use crate::servers::{Server, build, free_port};
 
-/// Reads the flags: the number of rounds.
+/// Parses the flags and returns the number of rounds.
 pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<usize> {
     let rounds = match *flags {
         [] => 11,
@@ -23,10 +24,10 @@ pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<usize> {
     Ok(rounds)
 }
 
-/// What a request costs: µs of the client's processor time and of the node's, and how many there were in a second.
+/// The client's and the node's CPU time per request in µs, and the requests per second.
 type Cost = [f64; 3];
 
-/// Measures, and writes the record.
+/// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
     let tool = build(root)?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

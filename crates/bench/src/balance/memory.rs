@@ -1,4 +1,4 @@
-//! What becomes of entries when one node has room and the others soon have none.
+//! Measures evictions when two nodes are about to run out of memory while a third has plenty.
 
 use std::time::Duration;
 
@@ -10,17 +10,19 @@ use serde_json::{Value, json};
 use super::Clients;
 use crate::record::{say, verdict};
 
-/// The memory of the nodes. With two copies of each entry 256 MiB have room, and 192 MiB if every node has as many.
+/// Memory limit of each node. With two replicas per entry the cluster holds 256 MiB of data, but
+/// only 192 MiB if every node holds the same amount.
 const NODES: [&str; 3] = ["128MiB", "128MiB", "256MiB"];
 const VALUE_LEN: usize = 1000;
-/// So many entries are written at once, and then so many more, some a second.
+/// Number of entries written at full speed. The rest, up to `ALL`, are written at `RATE` per
+/// second.
 const FIRST: usize = 160_000;
 const ALL: usize = 200_000;
 const RATE: usize = 500;
-/// So many are asked for at a time.
+/// Number of requests per pipeline.
 const BATCH: usize = 1000;
 
-/// Fills such a cluster slowly, without the balancer and with it.
+/// Fills the cluster slowly, once with the balancer paused and once with it running.
 pub(super) fn measure(tool: &str) -> anyhow::Result<(String, Value)> {
     let (without, _) = fill(tool, false)?;
     let (with, moved) = fill(tool, true)?;
@@ -43,7 +45,7 @@ fn percent(count: usize) -> f64 {
     100.0 * count as f64 / ALL as f64
 }
 
-/// How many entries are gone in the end, and how many copies of slots were moved.
+/// Fills a cluster and returns the number of evicted entries and of moved slot replicas.
 fn fill(tool: &str, is_balanced: bool) -> anyhow::Result<(usize, u64)> {
     let clock = Clock::start();
     let cluster = Cluster::start(tool, None, &NODES, clock)?;

@@ -1,4 +1,4 @@
-//! What clients notice of other keys becoming hot.
+//! Measures client latency when the set of hot keys changes.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::record::{median, say, verdict};
 
-/// The hot keys change so often.
+/// Number of times that the hot keys change.
 const SHIFTS: usize = 5;
 
 pub(super) fn measure(tool: &str) -> anyhow::Result<(String, Value)> {

@@ -1,4 +1,5 @@
-//! What three nodes answer while half of all reads are for one key, and what one node answers of the same reads.
+//! Compares the read throughput of three nodes with that of one node when a single key gets half or
+//! all of the reads.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::Builder;
@@ -13,29 +14,29 @@ use crate::client::{Client, Protocol};
 use crate::record::{median, say, verdict};
 
 const HOT: &[u8] = b"hot";
-/// What three nodes must answer, times one node.
+/// Minimum throughput of three nodes, as a multiple of one node's.
 const MIN: f64 = 2.2;
-/// The time of one measurement, and the connections of a node.
+/// Duration of one measurement.
 const ROUND: Duration = Duration::from_secs(4);
 const CONNECTIONS: usize = 16;
-/// They write the key in turns, once in this time.
+/// Number of writers. Together they write the hot key once per `WRITE_EVERY`.
 const WRITERS: u32 = 8;
 const WRITE_EVERY: Duration = Duration::from_millis(10);
 
-/// Where the reads go.
+/// The nodes that receive the reads.
 struct Nodes {
-    /// The port of each, and the keys that it has.
+    /// The port of each node and the keys that it owns.
     doors: Vec<(u16, Vec<Vec<u8>>)>,
-    /// The one that has the hot key.
+    /// Index of the hot key's primary.
     owner: usize,
     clock: Clock,
 }
 
-/// What was measured of one round.
+/// The results of one round.
 struct Round {
-    /// Reads a second.
+    /// Reads per second.
     rate: f64,
-    /// How long the slowest hundredth of the writes took, in ms.
+    /// The p99 write latency in ms.
     waited: f64,
 }
 
@@ -54,7 +55,7 @@ pub(super) fn measure(tool: &str) -> anyhow::Result<(String, Value)> {
     };
     (0..KEYS).map(key).for_each(|key| nodes.doors[clients.node_of(&key)].1.push(key));
     let mut figures = Vec::new();
-    // Half of the reads are for the hot key, then all.
+    // The hot key first gets half of the reads, then all of them.
     for is_mixed in [true, false] {
         let (mut ones, mut threes) = (Vec::new(), Vec::new());
         let (mut ratios, mut waits) = (Vec::new(), Vec::new());
@@ -89,7 +90,8 @@ pub(super) fn measure(tool: &str) -> anyhow::Result<(String, Value)> {
 }
 
 impl Nodes {
-    /// Reads by clients of these nodes, while the hot key is written.
+    /// Runs one round with one reader thread for each entry of `nodes`, while the hot key is being
+    /// written.
     fn read(&self, nodes: [usize; 3], is_mixed: bool) -> anyhow::Result<Round> {
         let (is_over, answered) = (AtomicBool::new(false), AtomicU64::new(0));
         let mut first = Client::open(self.doors[self.owner].0, Protocol::Resp)?;
@@ -121,7 +123,8 @@ impl Nodes {
         })
     }
 
-    /// Each connection has one read under way; every second one is for the hot key, or all are.
+    /// Reads from one node with one request in flight per connection. All connections read the hot
+    /// key, or every second one if `is_mixed`.
     fn read_at(
         &self,
         node: usize,
@@ -147,7 +150,8 @@ impl Nodes {
         Ok(())
     }
 
-    /// Each writer waits for its own write alone; how long each took, in ms.
+    /// Writes the hot key periodically, with one write in flight. Returns the latency of each write
+    /// in ms.
     fn write_until(&self, is_over: &AtomicBool) -> anyhow::Result<Vec<f64>> {
         let mut client = Client::open(self.doors[self.owner].0, Protocol::Resp)?;
         let mut waits = Vec::new();

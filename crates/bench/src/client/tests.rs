@@ -1,11 +1,12 @@
-//! The client against answers cut at every place.
+//! Tests the client with replies that arrive in pieces of various sizes.
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpListener;
 
 use super::{Client, Protocol};
 
-/// What a client reads when the server sends `answer` in pieces of `piece` bytes: a write's answer and two reads'.
+/// Parses one write reply and two read replies from a server that sends them in pieces of `piece`
+/// bytes.
 fn read(
     protocol: Protocol,
     answer: &'static [u8],
@@ -20,7 +21,8 @@ fn read(
             let mut byte = [0];
             stream.read_exact(&mut byte).unwrap();
             answer.chunks(piece).for_each(|part| stream.write_all(part).unwrap());
-            // With unread bytes a close would be a reset, which takes sent bytes along.
+            // Closing a socket with unread data sends a reset, which can discard data that was
+            // already sent.
             stream.read_to_end(&mut Vec::new()).unwrap();
         });
         let mut client = Client::open(port, protocol).unwrap();

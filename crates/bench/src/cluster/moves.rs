@@ -1,4 +1,4 @@
-//! A fourth node gets its share: what that costs, and what clients notice who read and write meanwhile.
+//! Measures the migration of slots to a fourth node: its CPU cost and its effect on client latency.
 
 use std::fmt::Write as _;
 use std::process::{Child, Command, Stdio};
@@ -14,48 +14,51 @@ use serde_json::{Value, json};
 use super::{trio, used};
 use crate::record::{median, say, verdict, with_spread};
 
-/// Lengths of values, and how many entries: a fourth of their copies moves to the fourth node.
+/// Pairs of value length in bytes and entry count. A quarter of the replicas moves to the fourth
+/// node.
 const VALUES: [(usize, usize); 2] = [(100, 2_000_000), (1000, 400_000)];
-/// Bytes of a key.
+/// Key length in bytes.
 const KEY_LEN: usize = 16;
-/// MB a second of one core, when no setting limits them.
+/// Minimum unthrottled migration speed, in MB per second of CPU time.
 const SPEED_MIN: f64 = 200.0;
-/// A `transfer_rate` that no node reaches, in MiB a second.
+/// A `transfer_rate` that no node can reach, in MiB/s.
 const UNLIMITED: u64 = 1 << 20;
-/// Those at which clients are watched, in MiB a second: the default, and ever less.
+/// Transfer rates at which client latency is measured, in MiB/s: the default and two lower ones.
 const WATCHED_RATES: [u64; 3] = [64, 8, 1];
-/// Requests a second while entries move.
+/// Client requests per second during a migration.
 const RATE: u32 = 5000;
 const SLOWER_MAX: f64 = 2.0;
-/// How long clients are watched while nothing moves.
+/// Duration of the baseline measurement, during which nothing migrates.
 const IDLE: Duration = Duration::from_secs(8);
-/// The row that compares the drain with the idle time just before it, which has what the join left behind. It is given no verdict.
+/// Label of the row that compares the drain with the idle period just before it. That period still
+/// shows the aftereffects of the join, so the row has no target.
 const BY_LATER_IDLE: &str = "drained, by the later idle";
-/// A segment of the nodes' engines, in bytes.
+/// Size of a storage engine segment in bytes.
 const SEGMENT_LEN: usize = 32 << 10;
-/// More bytes than a move takes in all nodes and in the kernel.
+/// Number of bytes to pre-touch. Exceeds the memory that a migration allocates in all nodes and the
+/// kernel.
 const WARMED_LEN: usize = 768 << 20;
 
-/// Three nodes with entries, and a fourth that waits to be added.
+/// A loaded three-node cluster with a fourth node on standby.
 struct Growth<'t> {
     tool: &'t str,
     clock: Clock,
     cluster: Cluster,
-    /// Where the fourth is.
+    /// Peer address of the fourth node.
     peer: String,
     value_len: usize,
     entries: usize,
 }
 
-/// What a move was.
+/// The results of one migration.
 struct Moved {
     entries: f64,
     took: Duration,
-    /// MB a second of processor time: of the new node, and of the others together.
+    /// MB migrated per second of CPU time: for the new node, and for the other nodes combined.
     speeds: [f64; 2],
 }
 
-/// What a move costs that nothing limits: the page, and its figures.
+/// Measures the cost of an unthrottled migration. Returns the report text and its figures.
 pub(super) fn speed(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
         "## Entries move\n\nA fourth node is added to three, which have two copies of each entry, under keys of {KEY_LEN} B; no setting limits it, and nobody asks for anything. Processor time is all that the new node, and the three others together, use \
@@ -86,7 +89,7 @@ pub(super) fn speed(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)
     Ok((text + "\n", figures))
 }
 
-/// What clients notice of a move: the page, and its figures.
+/// Measures client latency during a migration. Returns the report text and its figures.
 pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
     let (len, entries) = VALUES[0];
     let mut text = format!(
@@ -121,7 +124,7 @@ pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Valu
     Ok((text + "\n", figures))
 }
 
-/// Each figure of a round, as it was in all of them.
+/// Runs `round` repeatedly and returns, for each of its figures, the values from all rounds.
 fn in_rounds<const COUNT: usize>(
     rounds: usize,
     round: impl Fn() -> anyhow::Result<[f64; COUNT]>,
@@ -155,7 +158,7 @@ impl<'t> Growth<'t> {
         Ok(growth)
     }
 
-    /// Adds the fourth node, and waits until it has its share.
+    /// Adds the fourth node and waits until the migration is complete.
     fn grow(&self) -> anyhow::Result<Moved> {
         let (cluster, clock, pids) = (&self.cluster, self.clock, self.cluster.pids());
         let (old, new) = pids.split_at(pids.len() - 1);
@@ -174,14 +177,17 @@ impl<'t> Growth<'t> {
         Ok(Moved { entries, took, speeds: [0, 1].map(|who| bytes / (after[who] - before[who])) })
     }
 
-    /// Has the fourth node come and go beside clients. In this order: the idle p99, the seconds that it takes to come, the p99
-    /// meanwhile, the p99 of the control, the idle p99 again, the seconds that it takes to go, the p99 meanwhile. Each p99 is in ms.
+    /// Adds and then drains the fourth node under client load.
+    ///
+    /// Returns, in order: the idle p99, the join time, the p99 during the join, the p99 of the
+    /// control, the second idle p99, the drain time and the p99 during the drain. Times are in
+    /// seconds and latencies in ms.
     fn watch(&self) -> anyhow::Result<[f64; 7]> {
         let idle = || anyhow::Ok(self.p99_during(|| self.clock.wait(IDLE))?.0);
         let first = idle()?;
         let (added, moved) = self.p99_during(|| self.grow())?;
         let took = moved?.took;
-        // Until the nodes have compacted what they gave away.
+        // Wait until the senders have compacted the memory of the migrated slots.
         self.clock.wait(IDLE);
         let (control, _memory) = self.p99_during(|| self.take_memory(took))?;
         let second = idle()?;
@@ -189,14 +195,15 @@ impl<'t> Growth<'t> {
         Ok([first, took.as_secs_f64(), added, control, second, drain_took?.as_secs_f64(), drained])
     }
 
-    /// Drains the fourth node; how long that takes.
+    /// Drains the fourth node and returns the time taken.
     fn drain(&self) -> anyhow::Result<Duration> {
         let begin = self.clock.now();
         operate(&self.cluster, self.clock, "PATCH /v1/cluster/nodes/n3", r#"{"drain":true}"#)?;
         Ok(self.clock.now() - begin)
     }
 
-    /// Takes the memory of the keys and values that move, evenly within this time, and as a node does: with the same allocator.
+    /// Allocates as much memory as the migrated keys and values need, spread evenly over `within`.
+    /// Uses the same allocator and segment size as a node.
     fn take_memory(&self, within: Duration) -> Vec<Vec<u8>> {
         let count = self.entries / 2 * (KEY_LEN + self.value_len) / SEGMENT_LEN;
         let begin = self.clock.now();
@@ -208,12 +215,13 @@ impl<'t> Growth<'t> {
         segments.collect()
     }
 
-    /// The clients' p99 in ms while `act` runs, and what that comes to.
+    /// Runs `act` under client load. Returns the clients' p99 latency in ms and the result of
+    /// `act`.
     fn p99_during<T>(&self, act: impl FnOnce() -> T) -> anyhow::Result<(f64, T)> {
         let flags =
             format!("--rate {RATE} --read-share 0.8 --connections 200 --warmup 1s --duration 600s");
         let clients = self.load(&flags)?;
-        // They connect, and warm up.
+        // Let the clients connect and warm up.
         self.clock.wait(Duration::from_millis(1100));
         let outcome = act();
         kill_process(Pid::from_child(&clients), Signal::INT)?;
@@ -221,7 +229,7 @@ impl<'t> Growth<'t> {
         Ok((p99_us / 1e3, outcome))
     }
 
-    /// Clients of the first node.
+    /// Spawns a load generator against the first node.
     fn load(&self, flags: &str) -> anyhow::Result<Child> {
         let (address, keys, len) = (self.cluster.doors()[0].resp, self.entries, self.value_len);
         let words = format!(
@@ -233,7 +241,7 @@ impl<'t> Growth<'t> {
     }
 }
 
-/// What a load reports at its end.
+/// Waits for a load generator to exit and returns its JSON report.
 fn report(load: Child) -> anyhow::Result<Value> {
     let output = load.wait_with_output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));

@@ -1,4 +1,4 @@
-//! What a write costs with its copy, beside redis with a replica.
+//! Compares the CPU cost of a replicated write with that of Redis with one replica.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -15,16 +15,16 @@ use crate::client::{Client, Protocol};
 use crate::record::{median, say, text_of, verdict, with_spread};
 use crate::servers::{Server, free_port, require};
 
-/// Writes of a round.
+/// Number of writes per round.
 const WRITES: usize = 768_000;
-/// The rounds in which keys are new, which do not count.
+/// Number of warm-up rounds. They insert new keys and are not counted.
 const ROUNDS_NEW: usize = 2;
 const CONNECTIONS: usize = 48;
 const PIPELINE: usize = 16;
 const VALUE_LEN: usize = 100;
-/// The least that a replicated write has to be cheaper than redis' own.
+/// Minimum ratio of Redis's cost per replicated write to Ringhold's.
 const CHEAPER_MIN: f64 = 1.2;
-/// The first is as all comparisons of one node are.
+/// The first case matches the setup of the single-node comparisons.
 const CASES: [Case; 3] = [
     Case { keys: 1_000_000, is_pinned: true },
     Case { keys: 1_000_000, is_pinned: false },
@@ -34,11 +34,11 @@ const CASES: [Case; 3] = [
 #[derive(Clone, Copy, Debug)]
 struct Case {
     keys: usize,
-    /// Whether all servers are held to one processor, and the load to another.
+    /// Whether all servers are pinned to one CPU and the load generator to another.
     is_pinned: bool,
 }
 
-/// Measures all cases: the page, and its figures.
+/// Measures every case. Returns the report text and its figures.
 pub(super) fn run(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
     require("redis-server")?;
     let mut text = format!(
@@ -62,10 +62,11 @@ pub(super) fn run(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> 
     Ok((text + "\n", figures.into()))
 }
 
-/// Processor time of a write in each round, in µs and summed over all processes: ours, and redis'.
+/// Returns the CPU time per write in µs, summed over all server processes, for each round: first
+/// Ringhold's, then Redis's.
 fn costs(tool: &str, case: Case, rounds: usize) -> anyhow::Result<[Vec<f64>; 2]> {
     let anywhere = sched_getaffinity(None)?;
-    // Processes stay where the thread was that has started them.
+    // Child processes inherit the CPU affinity of the thread that starts them.
     let go_to = |cpu| {
         let mut one = CpuSet::new();
         one.set(cpu);
@@ -91,7 +92,7 @@ fn costs(tool: &str, case: Case, rounds: usize) -> anyhow::Result<[Vec<f64>; 2]>
     Ok(costs)
 }
 
-/// A redis, and another that follows it.
+/// Starts a Redis primary and its replica.
 fn redis_pair() -> anyhow::Result<[Server; 2]> {
     let start = |further: &str| {
         let port = free_port()?;
@@ -115,7 +116,7 @@ fn key(number: usize) -> Vec<u8> {
     format!("key:{number:012}").into_bytes()
 }
 
-/// The keys that each node answers for, by its port.
+/// Returns the RESP port of each node and the keys for which it is the primary.
 fn owned_keys(cluster: &Cluster, keys: usize) -> anyhow::Result<Vec<(u16, Vec<Vec<u8>>)>> {
     let map = cluster.ask(0, "GET /v1/cluster", "")?;
     let runs = map["slots"].as_array().context("a map has slots")?;
@@ -136,7 +137,7 @@ fn owned_keys(cluster: &Cluster, keys: usize) -> anyhow::Result<Vec<(u16, Vec<Ve
     Ok(owned)
 }
 
-/// Connections that write, each under keys of its server.
+/// Connections that each write the keys of one server.
 struct Writers<'k> {
     all: Vec<(Client, std::iter::Cycle<std::slice::Iter<'k, Vec<u8>>>)>,
 }
@@ -145,7 +146,7 @@ impl<'k> Writers<'k> {
     fn new(servers: &'k [(u16, Vec<Vec<u8>>)]) -> anyhow::Result<Self> {
         let all = (0..CONNECTIONS).map(|number| {
             let (port, keys) = &servers[number % servers.len()];
-            // Each begins elsewhere, so that a round and one more write every key.
+            // Each connection starts at a different offset, so that two rounds write every key.
             let first = keys.len() * number / CONNECTIONS;
             let mut keys = keys.iter().cycle();
             keys.nth(first);
@@ -154,7 +155,7 @@ impl<'k> Writers<'k> {
         Ok(Self { all: all.collect::<anyhow::Result<_>>()? })
     }
 
-    /// Writes a round; processor time of these processes for a write, in µs.
+    /// Runs one round of writes and returns the CPU time of `pids` per write, in µs.
     fn cost(&mut self, pids: &[u32]) -> anyhow::Result<f64> {
         let before = used(pids)?;
         for _ in 0..WRITES / (CONNECTIONS * PIPELINE) {

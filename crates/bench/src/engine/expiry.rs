@@ -1,9 +1,9 @@
-//! A million entries die in the same millisecond while clients go on reading.
+//! Measures lookup latency while a million entries expire in the same millisecond.
 //!
-//! One worker is played in simulated time, which passes by the processor time that its calls take: every 100 ms it ticks
-//! all shards, and at once again while work is left; whenever its ticks have handled so many entries, and between passes, it
-//! answers the look-ups that have come, at a fixed rate. A look-up's latency counts from when it came, so those that wait
-//! for ticks have waited.
+//! One worker is simulated, with a clock that advances by the CPU time of its calls. It ticks all
+//! shards every 100 ms, and again immediately while work remains. Lookups arrive at a fixed rate.
+//! The worker serves them after each `TICK_ITEMS` expired entries and between passes. Latency is
+//! measured from arrival, so it includes the time spent waiting for ticks.
 
 use std::fmt::Write as _;
 
@@ -22,22 +22,23 @@ use crate::shards::{NS, START, Shards};
 const LIMIT: u64 = 1 << 30;
 const ENTRIES: u32 = 1_000_000;
 const TTL: Duration = Duration::from_secs(10);
-/// As the worker ticks (`ringhold::io::worker_loop`): its period, the items and the shards before clients are served.
+/// The tick period of the real worker (`ringhold::worker::event_loop`). The next two constants are
+/// its limits on items and shards before it serves clients again.
 const TICK_NS: u64 = 100_000_000;
 const TICK_ITEMS: u64 = 512;
 const SHARDS_PER_TURN: usize = 8;
-/// A look-up comes every so many nanoseconds.
+/// Interval between lookups in nanoseconds.
 const ARRIVAL_NS: u64 = 10_000;
-/// Simulated time after the deadline.
+/// Simulated time after the deadline, in nanoseconds.
 const END_NS: u64 = 3_000_000_000;
-/// Memory is back (reusable, or returned to all shards) when no more than one in so many bytes of the dead entries is held;
-/// tables may stay as large as they were.
+/// Memory counts as reclaimed (reusable, or returned to the shared budget) when at most
+/// `1 / BACK_PART` of the expired bytes is still held. Tables need not shrink.
 const BACK_PART: u64 = 10;
-/// What must be reached.
+/// Targets for the reclaim time and the p99.9 lookup latency.
 const BACK_MAX_NS: u64 = 2_000_000_000;
 const LATENCY_MAX_NS: u64 = 1_000_000;
 
-/// What the worker did after the deadline.
+/// Measurements and state of the simulated worker after the deadline.
 #[derive(Default)]
 struct Played {
     back_ns: Option<u64>,
@@ -47,20 +48,21 @@ struct Played {
     tick_max_ns: u64,
     pass_max_ns: u64,
     most: Most,
-    /// The shard whose tick is next, and whether one of those before has more to do.
+    /// The next shard to tick. `is_more` records whether an earlier shard in this pass has work
+    /// left.
     next_shard: usize,
     is_more: bool,
 }
 
 impl Played {
-    /// The latency that so many thousandths of the look-ups do not pass; they are sorted.
+    /// Returns the given quantile of the latencies, which must already be sorted.
     fn latency(&self, thousandths: usize) -> u64 {
         let at = self.latencies.len() * thousandths / 1000;
         self.latencies.get(at).or_else(|| self.latencies.last()).copied().unwrap_or(0)
     }
 }
 
-/// Plays it; the text and the figures.
+/// Runs the simulation. Returns the report text and its figures.
 pub(super) fn run() -> anyhow::Result<(String, Value)> {
     let mut shards = Shards::new(LIMIT, 1)?;
     let value = [b'v'; VALUE_LEN];
@@ -154,12 +156,14 @@ fn figures(played: &Played, used: [u64; 5]) -> Value {
         "most_copied": played.most.copied })
 }
 
-/// Bytes held by the namespace in all shards: what a shard keeps for its next writes, reusable, is not among them.
+/// Returns the bytes that the namespace holds in all shards, excluding memory that a shard keeps
+/// for reuse.
 fn held(shards: &Shards) -> u64 {
     shards.all.iter().map(|shard| shard.space_stats(NS).held).sum()
 }
 
-/// From the deadline on; `enough` bytes held count as back.
+/// Simulates the worker from `deadline` on. Memory counts as reclaimed once at most `enough` bytes
+/// are held.
 fn play(shards: &mut Shards, deadline: UnixTime, enough: u64) -> Played {
     let mut played = Played::default();
     let mut prng = Prng::new(4);
@@ -193,7 +197,8 @@ fn play(shards: &mut Shards, deadline: UnixTime, enough: u64) -> Played {
     played
 }
 
-/// Goes on with a pass over all shards; its processor time, and whether the pass is over.
+/// Continues the tick pass over the shards. Returns the CPU time in nanoseconds and whether the
+/// pass is complete.
 fn tick_some(shards: &mut Shards, now: UnixTime, played: &mut Played) -> (u64, bool) {
     let (mut spent, mut left) = (0, TICK_ITEMS);
     for _ in 0..SHARDS_PER_TURN {

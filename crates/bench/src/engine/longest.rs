@@ -1,4 +1,5 @@
-//! The longest call in a long mix of operations on full memory, by its work and by its time.
+//! Finds the most expensive single call, by work and by time, in a long mixed workload on a full
+//! cache.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -18,21 +19,22 @@ use crate::shards::{NS, START, Shards, put_of};
 
 const LIMIT: u64 = 1 << 30;
 const CORES: usize = 2;
-/// So many keys that their entries take three times the limit.
+/// Number of keys, chosen so that their entries total three times the limit.
 const KEYS: u32 = 8_000_000;
 const SKEW: f64 = 0.99;
-/// Of 100 operations so many read and so many delete; the others write.
+/// Percentages of reads and deletes. All other operations are writes.
 const READS: u64 = 50;
 const DELETES: u64 = 5;
-/// Of 100 writes so many have a time to live, 1 s to 1 h.
+/// Percentage of writes that have a TTL, between 1 s and 1 h.
 const MORTAL: u64 = 10;
-/// Operations in a millisecond of the entries' time, and between ticks of one shard.
+/// Operations per simulated millisecond. `PER_TICK` is the number of operations between shard
+/// ticks.
 const PER_MS: u64 = 1000;
 const PER_TICK: u64 = 5000;
 const TICK_ITEMS: u64 = 512;
 const ATTEMPTS_MAX: usize = 1000;
 
-/// The kinds of calls that are told apart.
+/// The kinds of call that are reported separately.
 const KINDS: [&str; 6] =
     ["look-up", "write", "write of a large value", "delete", "evict for another shard", "tick"];
 const LOOKUP: usize = 0;
@@ -42,12 +44,12 @@ const DELETE: usize = 3;
 const EVICT: usize = 4;
 const TICK: usize = 5;
 
-/// What the calls of one kind did.
+/// Statistics for one kind of call.
 #[derive(Clone, Copy, Default)]
 struct Calls {
     count: u64,
     most: Most,
-    /// Of processor time, with the draw of the operation; and of the wall's.
+    /// Longest CPU time of a call, including the time to draw the operation.
     longest: Duration,
     longest_wall: Duration,
     over_ms: u64,
@@ -58,12 +60,13 @@ struct Mix {
     calls: [Calls; KINDS.len()],
     refused: u64,
     now: UnixTime,
-    /// Processor time at the end of the last call: reading it once a call is dear enough.
+    /// CPU time at the end of the previous call. The clock is expensive, so it is read only once
+    /// per call.
     last: Duration,
     value: Vec<u8>,
 }
 
-/// Runs so many operations; the text and the figures.
+/// Runs the given number of operations. Returns the report text and its figures.
 pub(super) fn run(operations: u64) -> anyhow::Result<(String, Value)> {
     let shards = Shards::new(LIMIT, CORES)?;
     let mut mix = Mix {
@@ -102,7 +105,7 @@ pub(super) fn run(operations: u64) -> anyhow::Result<(String, Value)> {
 }
 
 impl Mix {
-    /// Makes a call on shard `idx` and notes its work and its time.
+    /// Makes a call on shard `idx` and records its work and time.
     fn call<T>(&mut self, kind: usize, idx: usize, call: impl FnOnce(&mut Shards) -> T) -> T {
         let before = self.shards.all[idx].work();
         let begin = clock::now();
@@ -143,7 +146,7 @@ impl Mix {
         self.value = value;
     }
 
-    /// Changes an entry, making room in other shards as often as it is asked for.
+    /// Updates an entry, evicting from other shards whenever the engine requires it.
     fn change<'v>(
         &mut self,
         kind: usize,
@@ -179,7 +182,8 @@ impl Mix {
 
 fn report(operations: u64, mix: &Mix) -> anyhow::Result<(String, Value)> {
     let seg_len = u64::try_from(mix.shards.geometry.seg_len)?;
-    // A large value needs as many segments as it fills, and half as many are judged (docs/decisions/0023).
+    // A large write may also evacuate as many segments as its value fills, plus half as many again
+    // (see docs/design/engine.md).
     let charge_max = u64::try_from(VALUE_LEN_CUT)? + 64 * 1024;
     let filled = charge_max.div_ceil(seg_len);
     let large_max = EVACUATIONS_MAX + filled + filled / 2;

@@ -1,4 +1,5 @@
-//! Look-ups in batches and one by one, beside a hashbrown of words over a log of the same items.
+//! Compares batched and single lookups with a baseline: a hashbrown table of 8-byte references into
+//! a log of the same items.
 
 use std::fmt::Write as _;
 
@@ -17,20 +18,21 @@ use crate::record::{median, say, verdict};
 use crate::shards::{NS, START, Shards};
 
 const ENTRIES: [u32; 2] = [1_000_000, 10_000_000];
-/// Look-ups of a round, uniform over the entries.
+/// Number of lookups per round, uniformly distributed over the entries.
 const LOOKUPS: usize = 1 << 20;
 const BATCH: usize = 16;
 const LIMIT: u64 = 8 << 30;
 const CORES: usize = 2;
-/// What must be reached: batched over one by one, one by one over hashbrown.
+/// Targets for the time ratios: batched to single, and single to hashbrown.
 const BATCHED_MAX: f64 = 0.5;
 const SINGLE_MAX: f64 = 1.25;
-/// The header of an item in the log: flags, key length, value length, version, as in the engine without time to live.
+/// Size in bytes of an item header in the baseline's log (flags, key length, value length,
+/// version). Matches the engine's header without a TTL.
 const HEADER_LEN: usize = 12;
 
 type Key = [u8; KEY_LEN];
 
-/// Both numbers of entries; the text and the figures.
+/// Measures both table sizes. Returns the report text and its figures.
 pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
         "## Look-ups\n\nKeys of {KEY_LEN} B, values of {VALUE_LEN} B that are copied out, {LOOKUPS} uniform look-ups a round, \
@@ -66,7 +68,7 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
     Ok((text, json!(figures)))
 }
 
-/// Nanoseconds a look-up in each round: batched, one by one, hashbrown.
+/// Returns the nanoseconds per lookup for each round: batched, single and hashbrown.
 fn measure(entries: u32, rounds: usize) -> anyhow::Result<Vec<[f64; 3]>> {
     let mut shards = Shards::new(LIMIT, CORES)?;
     let mut words = Words::new(shards.geometry.shards, shards.geometry.seg_len);
@@ -79,7 +81,8 @@ fn measure(entries: u32, rounds: usize) -> anyhow::Result<Vec<[f64; 3]>> {
     }
     let mut prng = Prng::new(3);
     let mut times = Vec::new();
-    // The first round warms up: it raises the frequencies, which later ones find at their highest.
+    // The first round is a warm-up. It raises the entries' frequency counters, so that later rounds
+    // find them saturated.
     for _ in 0..=rounds {
         let drawn = std::iter::repeat_with(|| prng.below(u64::from(entries)));
         let drawn = drawn.take(LOOKUPS).map(|number| key(u32::try_from(number).unwrap_or(0)));
@@ -95,7 +98,7 @@ fn measure(entries: u32, rounds: usize) -> anyhow::Result<Vec<[f64; 3]>> {
     Ok(times)
 }
 
-/// Looks all keys up, a batch at a time; nanoseconds for each. Every key must be found.
+/// Looks up all keys in batches and returns the nanoseconds per key. Fails if a key is missing.
 fn timed(
     keys: &[Key],
     out: &mut Vec<u8>,
@@ -143,19 +146,20 @@ fn copy(lookup: Lookup<'_>, out: &mut Vec<u8>) {
     }
 }
 
-/// In each shard a hashbrown of words and a log; a word is the number of an item's segment and its place there.
+/// The baseline: a hashbrown table and a log per shard. Each table entry packs an item's segment
+/// number and offset.
 struct Words {
     shards: Vec<(HashTable<u64>, Log)>,
     seg_len: usize,
 }
 
-/// Segments of items; the last one is being filled.
+/// A log of item segments. New items go into the last segment.
 struct Log {
     segs: Vec<Vec<u8>>,
 }
 
 impl Log {
-    /// The key and the value of an item.
+    /// Returns the key and value of the item that a table entry refers to.
     #[inline]
     fn item(&self, word: u64) -> (&[u8], &[u8]) {
         let at = usize::try_from(word & 0xFFFF_FFFF).unwrap_or(0);

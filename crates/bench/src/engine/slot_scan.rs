@@ -1,4 +1,4 @@
-//! A scan of one slot among few and among many other entries.
+//! Measures the time to scan one slot in a small store and in a large one.
 
 use std::fmt::Write as _;
 
@@ -12,19 +12,20 @@ use crate::clock::thread_time;
 use crate::record::{median, say, verdict};
 use crate::shards::{NS, START, Shards};
 
-/// All entries; the slot has the same ones in each case, spread evenly over the order of writing.
+/// Total number of entries in each case. The scanned slot holds the same entries in both, spread
+/// evenly over the write order.
 const ENTRIES: [u32; 2] = [100_000, 10_000_000];
 const IN_SLOT: u32 = 610;
 const LIMIT: u64 = 4 << 30;
 const CORES: usize = 2;
-/// The hash tag of the slot's keys.
+/// Hash tag of the scanned slot's keys.
 const TAG: &str = "{scan}";
 const SCANS_PER_ROUND: usize = 20;
-/// Written between two scans, so that the slot is in no cache of the processor.
+/// Number of bytes written between two scans to flush the slot from the CPU caches.
 const CACHE_LEN: usize = 64 << 20;
 const SCAN_MAX_US: f64 = 100.0;
 
-/// Both cases; the text and the figures.
+/// Measures both cases. Returns the report text and its figures.
 pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
         "## Scan of one slot\n\n{IN_SLOT} entries in the slot, the same in each case; µs of processor time for the whole slot, medians of \
@@ -62,7 +63,7 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
     Ok((text, json!(figures)))
 }
 
-/// `entries` in all, [`IN_SLOT`] of them in the slot of the tag.
+/// Creates a store with about `entries` entries, of which [`IN_SLOT`] are in the tagged slot.
 fn filled(entries: u32) -> anyhow::Result<Shards> {
     let mut shards = Shards::new(LIMIT, CORES)?;
     let value = [b'v'; VALUE_LEN];
@@ -82,7 +83,7 @@ fn filled(entries: u32) -> anyhow::Result<Shards> {
     Ok(shards)
 }
 
-/// Scans a slot as a whole, with a look at every value; the microseconds.
+/// Scans a whole slot, visiting every value, and returns the CPU time in µs.
 fn scanned(shards: &Shards, slot: Slot, expected: Option<u32>) -> anyhow::Result<f64> {
     let shard = &shards.all[shards.geometry.shard_of(slot)];
     let (mut count, mut bytes) = (0, 0);

@@ -1,4 +1,4 @@
-//! The engine itself, its room made as a node makes it.
+//! Adapts the real storage engine to the hit-ratio benchmark, evicting as a node does.
 
 use ringhold_store::entry::Lookup;
 use ringhold_store::shard::Shard;
@@ -8,11 +8,11 @@ use super::policies::Cache;
 use super::requests::{KEY_LEN, value_len};
 use crate::shards::{NS, START, Shards};
 
-/// All shards of a node.
+/// All shards of one node.
 pub(super) struct Engine {
     shards: Shards,
     bytes: Vec<u8>,
-    /// Writes that were refused.
+    /// Number of rejected writes.
     pub(super) refused: u64,
 }
 
@@ -21,7 +21,7 @@ impl Engine {
         Ok(Self { shards: Shards::new(budget, cores)?, bytes: vec![0; 1 << 20], refused: 0 })
     }
 
-    /// Evacuated segments, moved items and evicted ones.
+    /// Returns the numbers of evacuated segments, moved items and evicted items.
     pub(super) fn work(&self) -> (u64, u64, u64) {
         self.shards.all.iter().map(Shard::work).fold((0, 0, 0), |sum, work| {
             (sum.0 + work.evacuations, sum.1 + work.items_moved, sum.2 + work.evicted)

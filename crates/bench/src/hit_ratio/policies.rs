@@ -1,16 +1,16 @@
-//! Plain simulators of eviction policies, entry by entry, by bytes.
+//! Simple per-entry simulators of eviction policies with a byte budget.
 
 use std::collections::VecDeque;
 
 use super::requests::entry_len;
 
-/// A cache that is filled on a miss.
+/// A read-through cache.
 pub(super) trait Cache {
-    /// Asks for a key and stores it when it is missing; whether it was there.
+    /// Looks up a key and inserts it on a miss. Returns whether it was a hit.
     fn get(&mut self, key: u32) -> bool;
 }
 
-/// A doubly linked list over dense numbers, by index.
+/// A doubly linked list of dense key numbers, stored in arrays indexed by key.
 pub(super) struct List {
     before: Vec<u32>,
     after: Vec<u32>,
@@ -23,12 +23,12 @@ impl List {
         Self { before: all.clone(), after: all, end: count }
     }
 
-    /// The element put in first; `None` when there is none.
+    /// Returns the oldest element, or `None` if the list is empty.
     pub(super) fn first(&self) -> Option<u32> {
         Some(self.after[self.end as usize]).filter(|&first| first != self.end)
     }
 
-    /// The element put in after this one.
+    /// Returns the element that was inserted after `key`.
     pub(super) fn next(&self, key: u32) -> Option<u32> {
         Some(self.after[key as usize]).filter(|&next| next != self.end)
     }
@@ -48,7 +48,7 @@ impl List {
     }
 }
 
-/// The least recently used goes.
+/// A cache that evicts the least recently used entry.
 pub(super) struct Lru {
     list: List,
     is_in: Vec<bool>,
@@ -83,16 +83,17 @@ impl Cache for Lru {
     }
 }
 
-/// A new entry has the credit of a known one that is so many times as long.
+/// A new entry gets the size credit of an entry this many times its size.
 const NEW_PART: f64 = 4.0;
 
-/// How S3-FIFO judges.
+/// The S3-FIFO variant to simulate.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Judge {
-    /// As in its paper (Yang and others, SOSP 2023): used more than once goes on.
+    /// The published algorithm (Yang et al., SOSP 2023): an entry is promoted if it was hit more
+    /// than once.
     Paper,
-    /// The engine's: with size credits, from the first write on, and a Main that takes over what Small gives up while it
-    /// is below its least share.
+    /// The engine's variant. Entries get size credits from their first write, and Main absorbs
+    /// evictions from Small while Main is below its minimum share.
     Credits,
 }
 
@@ -112,7 +113,8 @@ enum Place {
     Main,
 }
 
-/// S3-FIFO: Small for what is new, Main for what was used, ghosts of what Small gave up.
+/// S3-FIFO: a Small queue for new entries, a Main queue for reused ones, and ghosts of the entries
+/// evicted from Small.
 pub(super) struct S3Fifo {
     judge: Judge,
     budget: u64,
@@ -122,7 +124,7 @@ pub(super) struct S3Fifo {
     queues: [VecDeque<u32>; 2],
     bytes: [u64; 2],
     entries: u64,
-    /// The number of the ghost of a key, 0 for none; a ghost is alive while it is among the newest.
+    /// Sequence number of each key's ghost, or 0 for none. Only the most recent ghosts count.
     ghosts: Vec<u64>,
     ghost: u64,
     avg: f64,
@@ -146,7 +148,7 @@ impl S3Fifo {
         }
     }
 
-    /// The credit of an entry of `part` times the key's size.
+    /// Returns the size credit of an entry `part` times as large as that of `key`.
     fn credit_of(&self, key: u32, part: f64) -> u8 {
         if self.judge == Judge::Paper {
             return 0;
@@ -255,7 +257,7 @@ mod tests {
 
     #[test]
     fn s3_fifo_outlives_a_scan_that_empties_lru() {
-        // 100 keys are used all the time; each round a scan passes that is longer than the cache.
+        // There are 100 hot keys, and each round ends with a scan that is larger than the cache.
         let bytes: u64 = (0..100).map(entry_len).sum::<u64>() * 2;
         let round = |round: u32| {
             (0..100).chain((0..100).rev()).chain(0..100).chain(100 + round * 400..500 + round * 400)

@@ -1,4 +1,4 @@
-//! Where requests come from: traces, seeded generators, and the sizes that keys have.
+//! Workloads for the hit-ratio benchmarks: traces, seeded generators and value sizes.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,30 +6,33 @@ use std::process::Command;
 use anyhow::{Context, ensure};
 use ringhold_types::prng::Prng;
 
-/// Bytes of every key.
+/// Key length in bytes.
 pub(super) const KEY_LEN: u64 = 16;
-/// Bytes of an item beside its key and value, and of the word and ghost that an entry takes (ENGINE.md, 2 and 7).
+/// Size of an item header in bytes. `ENTRY_OVERHEAD` covers the entry's table slot and ghost. See
+/// docs/design/engine.md.
 const HEADER_LEN: u64 = 12;
 const ENTRY_OVERHEAD: u64 = 12;
-/// The longest value, in bytes: the tail of the distribution has no end.
+/// Maximum value length in bytes. The distribution's tail is unbounded, so it is truncated here.
 pub(crate) const VALUE_LEN_CUT: usize = 200_000;
-/// A replay never has more requests.
+/// Maximum number of requests in a replay.
 const REQUESTS_MAX: usize = 6_000_000;
-/// The keys of a replay take this many times the budget, at least, when the trace is repeated.
+/// A trace is repeated until its entries total at least this multiple of the budget.
 const FOOTPRINT: u64 = 3;
-/// Keys and requests of a generator.
+/// Numbers of keys and requests in a generated workload.
 const KEYS: u32 = 100_000;
 const REQUESTS: usize = 1_000_000;
 
-/// A sequence of requests: keys as dense numbers.
+/// A request sequence whose keys are dense numbers.
 pub(super) struct Requests {
     pub(super) name: String,
     keys: Vec<u32>,
     count: u32,
 }
 
-/// The length of a key's value, drawn once from its number: Facebook's ETC pool, a generalized Pareto distribution with
-/// scale 214.476 and shape 0.348238, mean 329 bytes (Atikoglu and others, "Workload Analysis of a Large-Scale Key-Value
+/// Returns the length of a key's value, derived deterministically from the key number.
+///
+/// Lengths follow Facebook's ETC pool: a generalized Pareto distribution with scale 214.476, shape
+/// 0.348238 and a mean of 329 bytes (Atikoglu et al., "Workload Analysis of a Large-Scale Key-Value
 /// Store", SIGMETRICS 2012, table 5).
 pub(crate) fn value_len(key: u32) -> u64 {
     let drawn = Prng::new(u64::from(key) ^ 0x51E5).below(1 << 53);
@@ -45,13 +48,14 @@ pub(crate) fn value_len(key: u32) -> u64 {
     len.max(1)
 }
 
-/// What an entry of this key takes, as all policies count it.
+/// Returns the bytes that every simulated policy charges for this key's entry.
 pub(super) fn entry_len(key: u32) -> u64 {
     (HEADER_LEN + KEY_LEN + value_len(key)).next_multiple_of(4) + ENTRY_OVERHEAD
 }
 
 impl Requests {
-    /// Reads a trace: one number a line; `.xz` goes through the program of that name.
+    /// Reads a trace with one key number per line. An `.xz` file is decompressed with the `xz`
+    /// program.
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
         let is_packed = path.extension().is_some_and(|extension| extension == "xz");
         let text = if is_packed {
@@ -67,7 +71,7 @@ impl Requests {
         Ok(Self { name, keys, count })
     }
 
-    /// Reads every `.xz` trace of a folder, in the order of their names.
+    /// Reads every `.xz` trace in a directory, sorted by name.
     pub(super) fn read_folder(folder: &Path) -> anyhow::Result<Vec<Self>> {
         let files = std::fs::read_dir(folder).with_context(|| folder.display().to_string())?;
         let mut paths = files.map(|file| Ok(file?.path())).collect::<anyhow::Result<Vec<_>>>()?;
@@ -77,7 +81,7 @@ impl Requests {
         paths.iter().map(|path| Self::read(path)).collect()
     }
 
-    /// The seeded generators.
+    /// Returns the synthetic workloads, which use fixed seeds.
     pub(super) fn generated() -> Vec<Self> {
         let zipf = |skew: f64| {
             let zipf = Zipf::new(KEYS, skew);
@@ -90,12 +94,12 @@ impl Requests {
             zipf(0.8),
             zipf(0.99),
             zipf(1.2),
-            // A scan of the upper half passes while the lower half is used.
+            // A scan over the upper half of the keys, mixed with Zipf requests to the lower half.
             Self::made("scan over zipf", move |prng, at| {
                 if at % 3 == 0 { KEYS / 2 + at / 3 % (KEYS / 2) } else { over.draw(prng) }
             }),
             Self::made("loop", |_, at| at % (KEYS / 2)),
-            // A tenth of the keys is hot, another tenth after each tenth of the requests.
+            // A tenth of the keys is hot. The hot set changes after each tenth of the requests.
             Self::made("shifting", move |prng, at| {
                 let phase = at / u32::try_from(REQUESTS / 10).unwrap_or(1);
                 phase * (KEYS / 10) + shifting.draw(prng)
@@ -117,8 +121,8 @@ impl Requests {
         Self { name: name.to_owned(), keys, count }
     }
 
-    /// The requests for a cache of `budget` bytes. A trace whose keys are too few is repeated with shifted keys: the
-    /// copies take turns, each beginning at another place.
+    /// Builds the replay for a cache of `budget` bytes. A trace with too few keys is repeated with
+    /// shifted keys. The copies are interleaved, and each starts at a different offset.
     pub(super) fn for_budget(&self, budget: u64) -> Replay {
         let mut is_used = vec![false; self.count as usize];
         self.keys.iter().for_each(|&key| is_used[key as usize] = true);
@@ -141,19 +145,19 @@ impl Requests {
 /// The requests of one run.
 pub(super) struct Replay {
     pub(super) keys: Vec<u32>,
-    /// All keys are below it.
+    /// Exclusive upper bound of the key numbers.
     pub(super) count: u32,
     pub(super) copies: u32,
 }
 
-/// Numbers whose frequencies fall with a power of their rank; ranks are shuffled over the numbers.
+/// A Zipf distribution whose ranks are assigned to numbers in shuffled order.
 pub(crate) struct Zipf {
     sums: Vec<f64>,
     numbers: Vec<u32>,
 }
 
 impl Zipf {
-    /// Of numbers below `count`.
+    /// Creates a distribution over `0..count` with exponent `skew`.
     pub(crate) fn new(count: u32, skew: f64) -> Self {
         let mut sum = 0.0;
         let sums = (1..=count).map(|rank| {
@@ -170,7 +174,7 @@ impl Zipf {
         Self { sums, numbers }
     }
 
-    /// The next number.
+    /// Draws a number.
     pub(crate) fn draw(&self, prng: &mut Prng) -> u32 {
         let most = self.sums.last().copied().unwrap_or(0.0);
         #[expect(clippy::cast_precision_loss, reason = "53 bits fit")]

@@ -1,10 +1,13 @@
-//! `cargo xtask bench hit-ratio servers`: real servers on traces, at equal resident memory of their processes.
+//! `cargo xtask bench hit-ratio servers`: compares the hit ratios of real servers on traces, at
+//! equal resident memory.
 //!
-//! Each server's own limit is set so that its process has the budget after a calibrating load (zipf 0.8 over three times
-//! the budget, with the same sizes). Then each trace is replayed against a fresh process of each with read-through: a
-//! `GET`, and on a miss a `SET` of the value, whose length is drawn once per key. Requests go in batches of different
-//! keys, all reads of a batch before its writes, so that what happens to one key happens in the trace's order. Every value
-//! that is found has the length that was stored.
+//! Each server's memory limit is calibrated so that its resident memory equals the budget after a
+//! calibration load (Zipf 0.8 over three times the budget, with the same value sizes). Each trace
+//! is then replayed against a fresh process of each server as a read-through cache: a `GET`,
+//! followed on a miss by a `SET` whose length is drawn once per key.
+//!
+//! Requests are sent in batches of distinct keys, with all reads of a batch before its writes,
+//! which preserves the trace's order for each key. Every hit is checked to have the stored length.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -20,34 +23,36 @@ use crate::servers::{Program, build};
 
 const PROGRAMS: [Program; 4] =
     [Program::Ringhold, Program::RedisLru, Program::RedisLfu, Program::Memcached];
-/// Threads of ringhold and memcached: one, as redis has.
+/// Thread count for Ringhold and memcached. Set to one to match Redis.
 const THREADS: usize = 1;
-/// The most requests in one batch.
+/// Maximum number of requests per batch.
 const BATCH: usize = 64;
-/// Requests of a calibrating load, and how often the limit is corrected.
+/// Number of requests in the calibration load. `CORRECTIONS` is the maximum number of limit
+/// adjustments.
 const CALIBRATING: usize = 2_000_000;
 const CORRECTIONS: usize = 8;
-/// How near the budget is near enough: 1 in so many.
+/// Calibration stops when resident memory is within `1 / NEAR` of the target.
 const NEAR: u64 = 100;
-/// No server is given less.
+/// Minimum memory limit in bytes.
 const LIMIT_MIN: u64 = 2 << 20;
 const RINGHOLD_LIMIT_MIN: u64 = 8 << 20;
-/// Flags that are tried in this order until the process fits the budget: memcached takes a page of 1 MiB for each class of
-/// sizes, whatever its limit, so that a small budget needs fewer classes.
+/// Slab growth factors for memcached, tried in order until the process fits the budget. Memcached
+/// allocates a 1 MiB page per size class regardless of its limit, so a small budget needs fewer
+/// classes.
 const FACTORS: [&str; 3] = [" -f 1.25", " -f 1.5", " -f 2"];
-/// On no trace may the hit ratio be farther below a peer's, in points.
+/// Maximum number of percentage points by which Ringhold may trail another server on any trace.
 const BELOW_MAX: f64 = 2.0;
 
-/// Which memory is equal.
+/// The memory measure that is equalized across servers.
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
 enum Of {
-    /// All of the process.
+    /// Resident memory of the whole process.
     Whole,
-    /// What came in addition to the empty process.
+    /// Resident memory beyond that of the empty process.
     Growth,
 }
 
-/// What is to be run.
+/// Command-line options.
 #[derive(Debug)]
 pub(crate) struct Plan {
     folder: PathBuf,
@@ -56,7 +61,7 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// Reads the flags.
+    /// Parses the command-line flags.
     pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<Self> {
         let (mut folder, mut budgets_mib, mut of) = (None, Vec::new(), Of::Whole);
         for pair in flags.chunks(2) {
@@ -80,17 +85,18 @@ impl Plan {
     }
 }
 
-/// What a server gets, and what its process had after the calibrating load, in bytes.
+/// A server's calibrated limit, and its resident memory when empty and after the calibration load,
+/// in bytes.
 #[derive(Clone, Copy)]
 struct Limit {
     limit: u64,
-    /// Flags beside it.
+    /// Additional server flags.
     further: &'static str,
     empty: u64,
     rss: u64,
 }
 
-/// What one server did on one trace; memory in bytes, in the end.
+/// The result of one server on one trace. `rss` is its final resident memory in bytes.
 #[derive(Clone, Copy)]
 struct Run {
     ratio: Ratio,
@@ -105,7 +111,7 @@ struct Row {
     runs: Vec<Run>,
 }
 
-/// Runs the plan and writes the record.
+/// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
     let tool = build(root)?;
     let sources = Requests::read_folder(&plan.folder)?;
@@ -145,7 +151,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
     record::write(root, (&topic, "Hit ratio of servers"), &command, &text, &json!(figures))
 }
 
-/// Does the same for all programs at a time.
+/// Calls `run` for every program in parallel.
 fn side_by_side<T: Send>(
     run: impl Fn(usize, Program) -> anyhow::Result<T> + Sync,
 ) -> anyhow::Result<Vec<T>> {
@@ -160,8 +166,8 @@ fn side_by_side<T: Send>(
     })
 }
 
-/// Finds the limit with which the process has the budget after `load`. A server that takes its limit in MiB gets the
-/// lesser one that is not below.
+/// Finds the limit at which the server's resident memory matches the budget after `load`. A server
+/// whose limit is in whole MiB gets the smallest limit that reaches the budget.
 fn calibrate(
     program: Program,
     tool: &str,
@@ -199,7 +205,8 @@ fn calibrate(
     best.context("at least one limit was tried")
 }
 
-/// Whether one size of a process is better than another: not below the target, else nearer to it.
+/// Returns whether `rss` is a better match for `target` than `than`. Reaching the target takes
+/// priority over being close to it.
 fn is_nearer(rss: u64, than: u64, target: u64) -> bool {
     let is_enough = |rss: u64| rss + target / NEAR >= target;
     match (is_enough(rss), is_enough(than)) {
@@ -209,7 +216,7 @@ fn is_nearer(rss: u64, than: u64, target: u64) -> bool {
     }
 }
 
-/// Starts the program with its limit and replays the requests.
+/// Starts the program with the given limit and replays the requests.
 fn replayed(program: Program, tool: &str, given: Limit, replay: &Replay) -> anyhow::Result<Run> {
     let server = program.start_with(tool, given.limit, THREADS, given.further)?;
     let mut client = Client::open(server.port, program.protocol())?;
@@ -247,7 +254,8 @@ fn replayed(program: Program, tool: &str, given: Limit, replay: &Replay) -> anyh
     Ok(Run { ratio, rss: server.settled_rss()?, refused })
 }
 
-/// How many of the first keys are all different, and not too many for a batch. `batches` remembers each key's last batch.
+/// Returns the length of the longest prefix of distinct keys, up to `BATCH`. `batches` records the
+/// last batch in which each key appeared.
 fn batch_len(keys: &[u32], batches: &mut [usize], batch: usize) -> usize {
     let is_new = |&&key: &&u32| std::mem::replace(&mut batches[key as usize], batch) != batch;
     keys.iter().take(BATCH).take_while(is_new).count()
@@ -276,7 +284,7 @@ fn introduction(of: Of) -> String {
     )
 }
 
-/// Our hit ratio less a peer's, on average and where it is least.
+/// Returns the mean and minimum of Ringhold's hit ratio minus that of another server.
 fn against(rows: &[Row], peer: usize) -> (f64, f64) {
     let differences = rows.iter().map(|row| row.runs[0].ratio.0 - row.runs[peer].ratio.0);
     let sum: f64 = differences.clone().sum();

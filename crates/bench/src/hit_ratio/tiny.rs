@@ -1,8 +1,9 @@
-//! `W-TinyLFU` (Einziger, Friedman, Manes, "`TinyLFU`: A Highly Efficient Cache Admission Policy", ACM TOS 2017), by bytes.
+//! A `W-TinyLFU` simulator with a byte budget (Einziger, Friedman, Manes, "`TinyLFU`: A Highly
+//! Efficient Cache Admission Policy", ACM TOS 2017).
 //!
-//! A window of 1 %, the rest a segmented LRU whose protected part is 80 %. A candidate from the window is admitted when
-//! the sketch has seen it more often than all entries together that would have to go for it, as moka does for unequal
-//! sizes.
+//! The window takes 1 % of the budget. The rest is a segmented LRU with an 80 % protected segment.
+//! A candidate from the window is admitted if its estimated frequency exceeds the combined
+//! frequency of the entries that it would evict, which is how moka handles unequal sizes.
 
 use ringhold_types::prng::Prng;
 
@@ -10,7 +11,7 @@ use super::policies::{Cache, List};
 use super::requests::entry_len;
 
 const ROWS: usize = 4;
-/// The sketch is halved after so many increments per entry that fits.
+/// The sketch's counters are halved after this many increments per entry of cache capacity.
 const SAMPLE: u64 = 10;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -102,7 +103,8 @@ impl TinyLfu {
         self.place[key as usize] = place;
     }
 
-    /// Takes the window's oldest into the main part, if it is worth those that have to go.
+    /// Moves a candidate from the window to the main cache if it is more frequent than its victims
+    /// combined, and drops it otherwise.
     fn judge(&mut self, candidate: u32) {
         self.leave(candidate);
         let main = self.budget - self.budget / 100;

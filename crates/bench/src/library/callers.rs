@@ -1,4 +1,5 @@
-//! Processes whose callers all miss one key at once, and where its value is made.
+//! Child processes whose callers all miss the same key at once, and the mock origin that produces
+//! its value.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -16,29 +17,29 @@ use tokio::task::spawn_blocking;
 use super::MAKING;
 use crate::clock::wait;
 
-/// So many callers in so many processes.
+/// Total number of callers, spread over `PROCESSES` processes.
 pub(super) const CALLERS: usize = 1000;
 pub(super) const PROCESSES: usize = 8;
 const VALUE: &str = "made";
-/// The value must be asked for within so many [`POLL`]s.
+/// The origin must receive a request within this many [`POLL`] intervals.
 const POLLS: usize = 10_000;
 const POLL: Duration = Duration::from_millis(1);
 
-/// The processes, and the origin of their values.
+/// The caller processes and the origin's load counter.
 pub(super) struct Callers {
     processes: Vec<(Child, BufReader<ChildStdout>)>,
     made: Arc<AtomicUsize>,
 }
 
-/// What came of a key that was missed.
+/// The outcome of one concurrent miss.
 pub(super) struct Missed {
     pub(super) made: usize,
-    /// Callers that got no value.
+    /// Number of callers that got no value.
     pub(super) without: usize,
 }
 
 impl Callers {
-    /// Starts them as clients of the nodes at these addresses.
+    /// Starts the origin and the caller processes, which connect to `nodes`.
     pub(super) fn start(nodes: &[String]) -> anyhow::Result<Self> {
         let made = Arc::new(AtomicUsize::new(0));
         let origin = serve(Arc::clone(&made))?.to_string();
@@ -55,7 +56,7 @@ impl Callers {
         Ok(callers)
     }
 
-    /// Has all callers ask for `key`, and does `meanwhile` while its value is being made.
+    /// Makes all callers request `key`, and runs `meanwhile` while the value is being loaded.
     pub(super) fn miss(
         &mut self,
         key: &str,
@@ -76,7 +77,7 @@ impl Callers {
         Ok(Missed { made: self.made.load(Ordering::Relaxed), without })
     }
 
-    /// The sum of what each process says next.
+    /// Reads one number from each process and returns their sum.
     fn hear(&mut self) -> anyhow::Result<usize> {
         let mut sum = 0;
         for (_, told) in &mut self.processes {
@@ -91,13 +92,13 @@ impl Callers {
 impl Drop for Callers {
     fn drop(&mut self) {
         for (process, _) in &mut self.processes {
-            // This closes its input, so it ends.
+            // `wait` closes the child's stdin, which makes it exit.
             drop(process.wait());
         }
     }
 }
 
-/// Makes a value for each connection, and counts them.
+/// Starts the origin, which returns one value per connection and counts the connections.
 fn serve(made: Arc<AtomicUsize>) -> anyhow::Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?;
@@ -108,14 +109,17 @@ fn serve(made: Arc<AtomicUsize>) -> anyhow::Result<SocketAddr> {
     Builder::new().name("origin".into()).spawn(move || {
         for asker in listener.incoming().flatten() {
             made.fetch_add(1, Ordering::Relaxed);
-            // Who cannot be served gets no value, and says so.
+            // If the thread cannot start, the caller gets no value and reports that.
             drop(Builder::new().spawn(move || make(asker)));
         }
     })?;
     Ok(address)
 }
 
-/// One of the processes: `words` are the addresses of the origin and of nodes. It reads keys, has its callers ask for each, and tells how many got no value.
+/// Runs one caller process. The arguments are the origin's address followed by the node addresses.
+///
+/// For each key read from stdin, makes all callers request it and prints the number that got no
+/// value.
 pub(crate) fn call(words: &[&str]) -> anyhow::Result<()> {
     let [origin, nodes @ ..] = words else { anyhow::bail!("`bench library` starts this") };
     let origin: SocketAddr = origin.parse()?;
@@ -136,7 +140,7 @@ pub(crate) fn call(words: &[&str]) -> anyhow::Result<()> {
     })
 }
 
-/// Has the callers of one process ask for `key`; how many got no value.
+/// Makes this process's callers request `key`, and returns the number that got no value.
 async fn ask(client: &Client, key: &str, origin: SocketAddr) -> anyhow::Result<usize> {
     let fetch = move || {
         let mut value = String::new();

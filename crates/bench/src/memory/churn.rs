@@ -1,4 +1,5 @@
-//! Peak memory under writes of every size, with thousands of idle connections beside them.
+//! Measures peak memory under writes of widely varying sizes, with thousands of idle connections
+//! open.
 
 use std::fmt::Write as _;
 
@@ -11,21 +12,22 @@ use crate::client::{Client, Protocol};
 use crate::record::{say, verdict};
 use crate::servers::Program;
 
-/// `--memory`, in MiB.
+/// Values of `--memory` to test, in MiB.
 const MEMORY_MIB: [u64; 2] = [64, 256];
-/// Runs of each; the one with the highest peak counts, because the peak depends on which thread frees what.
+/// Number of runs per limit. The highest peak is reported, because the peak depends on which thread
+/// frees each allocation.
 const RUNS: usize = 3;
-/// So many times the memory is written.
+/// Total bytes written, as a multiple of the memory limit.
 const TIMES: u64 = 10;
-/// The longest value, in bytes; lengths are log-uniform from 1 on.
+/// Maximum value length in bytes. Lengths are log-uniform from 1 byte up to this.
 const VALUE_LEN_MAX: f64 = 8.0 * 1024.0 * 1024.0;
 const KEYS: u64 = 200_000;
 const IDLE_CONNECTIONS: usize = 10_000;
 const WRITERS: u64 = 4;
-/// One request in so many is a read.
+/// One request in this many is a read.
 const READ_EVERY: u64 = 7;
 
-/// What a run showed, in bytes.
+/// The results of one run.
 struct Churn {
     memory_mib: u64,
     peak_kib: u64,
@@ -36,13 +38,13 @@ struct Churn {
 }
 
 impl Churn {
-    /// 1.03 × memory + 64 MiB.
+    /// Returns the allowed peak in KiB: 1.03 × the memory limit + 64 MiB.
     fn bound_kib(&self) -> u64 {
         self.memory_mib * 1024 * 103 / 100 + 64 * 1024
     }
 }
 
-/// Both memories; the text and the figures.
+/// Measures both memory limits. Returns the report text and its figures.
 pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
         "## Churn\n\n{WRITERS} connections write {TIMES} × the memory in values of 1 B to 8 MiB (log-uniform) under {KEYS} keys and \
@@ -112,7 +114,8 @@ fn churned(tool: &str, memory_mib: u64) -> anyhow::Result<Churn> {
     Ok(Churn { memory_mib, peak_kib, rss_kib, idle_kib, writes, refused })
 }
 
-/// Writes values until `share` bytes were stored; how many writes there were, and how many of them were refused.
+/// Writes values until `share` bytes have been stored. Returns the numbers of attempted and
+/// rejected writes.
 fn written(port: u16, seed: u64, share: u64) -> anyhow::Result<(u64, u64)> {
     let mut client = Client::open(port, Protocol::Resp)?;
     let mut prng = Prng::new(seed);
@@ -141,7 +144,7 @@ fn written(port: u16, seed: u64, share: u64) -> anyhow::Result<(u64, u64)> {
     Ok((writes, refused))
 }
 
-/// A length, log-uniform for `uniform` in 0..=1.
+/// Maps `uniform` in `0..=1` to a log-uniform value length.
 #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "1 to the longest")]
 fn lens(uniform: f64) -> usize {
     (uniform * VALUE_LEN_MAX.ln()).exp().clamp(1.0, VALUE_LEN_MAX) as usize

@@ -1,4 +1,4 @@
-//! A fresh process: how soon it answers, and what it takes.
+//! Measures the startup time and resident memory of a fresh server process.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use crate::record::{median, say, verdict};
 use crate::servers::{Server, free_port};
 
 const STARTS: usize = 5;
-/// What must be reached: time until the first answer, and resident memory.
+/// Targets for the time to the first reply and for resident memory.
 const READY_MAX_MS: f64 = 50.0;
 const RSS_MAX_MIB: f64 = 20.0;
-/// It must answer within this time.
+/// Time allowed for the server to start listening.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Starts it some times with the settings it has by itself; the text and the figures.
+/// Starts the server several times with default settings. Returns the report text and its figures.
 pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
     let (mut ready_ms, mut rss_mib) = (Vec::new(), Vec::new());
     for _ in 0..STARTS {

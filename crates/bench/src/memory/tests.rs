@@ -1,4 +1,4 @@
-//! The load of `bench memory`.
+//! Tests the workload of `bench memory`.
 
 use super::{KEY_LEN, LENS, Lens, key, shuffle, value_len, write_value};
 

@@ -1,4 +1,4 @@
-//! Tests of the harness' parts that need no server.
+//! Tests the harness of `bench peers`.
 
 use super::{CASES, Peer, compare, free_port, start_peer};
 

@@ -1,4 +1,4 @@
-//! The three ways of looking up, against each other.
+//! Checks that the three lookup methods agree.
 
 use ringhold_types::entry::Deadlines;
 
@@ -16,7 +16,7 @@ fn all_ways_find_the_same_values_and_miss_the_same_keys() {
         words.insert(&shards, &key(number), &value);
     }
     for first in (0..10_000).step_by(777) {
-        // The last ones are beyond what was stored.
+        // Near the end of the range, some of these keys were never stored.
         let keys: [Key; BATCH] =
             std::array::from_fn(|idx| key(first + 100 * u32::try_from(idx).unwrap()));
         let mut outs = [vec![], vec![], vec![]];
