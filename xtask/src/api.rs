@@ -26,7 +26,7 @@ pub(crate) fn text(root: &Path) -> anyhow::Result<String> {
         .current_dir(root)
         .env_remove("RUSTDOCFLAGS")
         .status()?;
-    ensure!(status.success(), "the documentation cannot be made");
+    ensure!(status.success(), "cargo doc failed");
     let read = |page: &str| {
         let path = pages.join(page);
         std::fs::read_to_string(&path).with_context(|| path.display().to_string())
@@ -34,7 +34,7 @@ pub(crate) fn text(root: &Path) -> anyhow::Result<String> {
     let all = read("all.html")?;
     // The phrase also appears in the page title, before the navigation links, so split at its last
     // occurrence.
-    let list = all.rsplit_once("List of all items").context("rustdoc lists all items")?.1;
+    let list = all.rsplit_once("List of all items").context("rustdoc's all.html has no item list")?.1;
     let mut items: Vec<(String, &str)> = between(list, "<li><a href=\"", "\">")
         .map(|page| (page.trim_end_matches(".html").replace('/', "::"), page))
         .collect();
@@ -49,7 +49,7 @@ pub(crate) fn text(root: &Path) -> anyhow::Result<String> {
             "\n## ",
             &name,
             "\n\n",
-            &plain(declared.context("an item is declared")?),
+            &plain(declared.context("a rustdoc page has no item declaration")?),
             "\n",
         ]);
         let (own, rest) = page.split_once("id=\"trait-implementations\"").unwrap_or((&page, ""));

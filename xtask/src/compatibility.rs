@@ -78,7 +78,7 @@ pub(crate) fn text() -> String {
 fn row(command: &Command, text: &mut String) {
     let name = command.name.to_uppercase().replace('|', " ");
     let written = writeln!(text, "| `{name}` | {} | {} |", command.since, command.summary);
-    debug_assert!(written.is_ok(), "a string takes everything");
+    debug_assert!(written.is_ok(), "writing to a String cannot fail");
 }
 
 #[cfg(test)]
@@ -86,7 +86,7 @@ mod tests {
     #[test]
     fn the_table_of_commands_in_the_docs_is_the_one_in_the_code() {
         let path = crate::tidy::root().join(super::PATH);
-        let present = std::fs::read_to_string(path).expect("it can be read");
+        let present = std::fs::read_to_string(path).expect("the document is readable");
         assert_eq!(present, super::text(), "run `cargo xtask gen`");
     }
 }

@@ -114,7 +114,7 @@ impl Cache for Copying {
     }
 
     fn set(&self, key: &[u8], value: &[u8]) {
-        self.0.set(key, value).expect("others make room");
+        self.0.set(key, value).expect("eviction frees enough memory");
     }
 }
 
@@ -127,7 +127,7 @@ impl Cache for Lending {
     }
 
     fn set(&self, key: &[u8], value: &[u8]) {
-        self.0.set(key, value).expect("others make room");
+        self.0.set(key, value).expect("eviction frees enough memory");
     }
 }
 

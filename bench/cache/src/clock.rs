@@ -14,7 +14,7 @@ pub(crate) struct Cost {
 }
 
 /// Runs `work` and returns its cost, counting the CPU time of all threads of this process.
-#[expect(clippy::disallowed_methods, reason = "measuring is what this is for")]
+#[expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 pub(crate) fn process_cost(work: impl FnOnce()) -> Cost {
     let (cpu, wall) = (time_of(ClockId::ProcessCPUTime), Instant::now());
     work();

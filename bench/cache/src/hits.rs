@@ -37,7 +37,7 @@ pub(crate) fn run(traces: Option<&Path>, is_quick: bool) -> anyhow::Result<()> {
     };
     sources.truncate(if is_quick { 1 } else { usize::MAX });
     for percent in PERCENTS {
-        println!("## Hits, limit {percent} % of keys and values\n");
+        println!("## Hit ratio with a limit of {percent} % of the data set\n");
         println!("| requests | limit, MiB | {} |", Kind::CACHES.map(Kind::name).join(" | "));
         println!("|---|--:|{}", "--:|".repeat(CACHES));
         let mut rows = Vec::new();
@@ -57,7 +57,7 @@ pub(crate) fn run(traces: Option<&Path>, is_quick: bool) -> anyhow::Result<()> {
             (0..CACHES).map(|at| format!(" {:.2} |", of(at))).collect::<String>()
         };
         println!("| **mean** | |{}", cells(&mean));
-        println!("| processor time, median ratio | |{}\n", cells(&time));
+        println!("| CPU time, median ratio | |{}\n", cells(&time));
     }
     Ok(())
 }

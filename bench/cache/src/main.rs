@@ -20,7 +20,7 @@ mod memory;
 #[path = "../../../crates/bench/src/hit_ratio/requests.rs"]
 #[expect(
     dead_code,
-    reason = "the same requests as `cargo xtask bench hit-ratio`, which uses more of it"
+    reason = "shared with `cargo xtask bench hit-ratio`, which uses more of this module"
 )]
 mod requests;
 mod speed;

@@ -26,12 +26,13 @@ const VALUE_LENS: [usize; 2] = [64, 1024];
 pub(crate) fn run() -> anyhow::Result<()> {
     println!("## Memory, limit {} MiB\n", LIMIT >> 20);
     println!(
-        "| values | | resident, of the limit | resident, of keys and values | entries | overhead per entry |"
+        "| values | | resident / limit | resident / keys and values | entries | overhead per \
+         entry |"
     );
     println!("|--:|---|--:|--:|--:|--:|");
     for value_len in VALUE_LENS {
         for kind in Kind::CACHES {
-            let name = clap::ValueEnum::to_possible_value(&kind).context("all have names")?;
+            let name = clap::ValueEnum::to_possible_value(&kind).context("cache kind has no flag value")?;
             let output = Command::new(std::env::current_exe()?)
                 .args(["--fill", name.get_name(), "--value-len", &value_len.to_string()])
                 .output()?;

@@ -48,8 +48,8 @@ pub(crate) fn run(rounds: usize) -> anyhow::Result<()> {
                     .map(|round| all_take_turns(&caches, &requests, value_len, threads, round))
                     .collect();
                 let case = format!("| {value_len} B | {percent} % | {threads} |");
-                println!("{case} processor time {}", row(&turns, |cost| cost.cpu));
-                println!("{case} time {}", row(&turns, |cost| cost.wall));
+                println!("{case} CPU time {}", row(&turns, |cost| cost.cpu));
+                println!("{case} wall time {}", row(&turns, |cost| cost.wall));
             }
         }
     }
@@ -111,7 +111,7 @@ fn serve<'r>(cache: &dyn Cache, requests: impl Iterator<Item = &'r Request>, val
             value[0] = key[15];
             cache.set(key, &value);
         } else {
-            assert_eq!(cache.read(key), Some((value_len, key[15])), "the value that was stored");
+            assert_eq!(cache.read(key), Some((value_len, key[15])), "a read returns the stored value");
         }
     }
 }

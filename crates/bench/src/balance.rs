@@ -70,7 +70,7 @@ pub(crate) fn parse<'a>(flags: &[&'a str]) -> anyhow::Result<Option<&'a str>> {
     match *flags {
         [] => Ok(None),
         ["--part", part @ ("load" | "shift" | "spread" | "memory")] => Ok(Some(part)),
-        _ => bail!("bench balance knows --part load|shift|spread|memory"),
+        _ => bail!("usage: bench balance [--part load|shift|spread|memory]"),
     }
 }
 
@@ -113,7 +113,7 @@ impl Limited {
         for (pid, part) in cluster.pids().into_iter().zip(parts) {
             let name = format!("/sys/fs/cgroup/cpu/ringhold-{pid}");
             let group = PathBuf::from(name);
-            std::fs::create_dir_all(&group).context("control groups of version 1, as root")?;
+            std::fs::create_dir_all(&group).context("cannot create a cgroup: this benchmark needs cgroups v1 and root")?;
             limited.groups.push(group.clone());
             // Use the smallest possible quota, 1 ms, and vary the period.
             std::fs::write(group.join("cpu.cfs_period_us"), (1_000_000 / part).to_string())?;
@@ -125,7 +125,7 @@ impl Limited {
     }
 
     fn cluster(&self) -> anyhow::Result<&Cluster> {
-        self.cluster.as_ref().context("it runs")
+        self.cluster.as_ref().context("the cluster is not running")
     }
 }
 
@@ -202,9 +202,9 @@ impl<'c> Clients<'c> {
         let map = self.cluster.ask(0, "GET /v1/cluster", "")?;
         let ids: Vec<&Value> =
             map["nodes"].as_array().into_iter().flatten().map(|it| &it["id"]).collect();
-        for run in map["slots"].as_array().context("a map has slots")? {
+        for run in map["slots"].as_array().context("the cluster map has no slots")? {
             let bound = |name: &str| usize::try_from(run[name].as_u64().unwrap_or(0));
-            let node = ids.iter().position(|id| **id == run["primary"]).context("a primary")?;
+            let node = ids.iter().position(|id| **id == run["primary"]).context("a slot's primary is not in the cluster map")?;
             self.primaries[bound("first")?..=bound("last")?].fill(node);
         }
         self.idx = idx;
@@ -216,7 +216,7 @@ impl<'c> Clients<'c> {
         let (value, count) = (vec![b'v'; len], numbers.len());
         let stored =
             self.exchange(numbers, |client, key| client.set(key, &value), Client::stored)?;
-        ensure!(stored == count, "there is room");
+        ensure!(stored == count, "a write was rejected");
         Ok(())
     }
 
@@ -340,7 +340,7 @@ impl<'c> Offer<'c> {
                 for is_write in asked {
                     let is_answered =
                         if is_write { client.stored()? } else { client.got()?.is_some() };
-                    ensure!(is_answered, "every key is there, and has room");
+                    ensure!(is_answered, "a key is missing or a write was rejected");
                 }
             }
             took.push((self.clock.now() - sent).as_secs_f64() * 1e3);
@@ -365,7 +365,7 @@ fn loads(tool: &str) -> anyhow::Result<(String, Value)> {
     let alike = [
         ("Zipf 0.99", Popularity::zipf(0.99)),
         ("Zipf 1.2", Popularity::zipf(1.2)),
-        ("8 keys have 60 %", Popularity::few(8)),
+        ("8 keys get 60 %", Popularity::few(8)),
     ];
     let half = [("Zipf 0.99, one node at half speed", Popularity::zipf(0.99))];
     let six = [("Zipf 0.99, six nodes", Popularity::zipf(0.99))];
@@ -387,12 +387,19 @@ fn loads(tool: &str) -> anyhow::Result<(String, Value)> {
         }
     }
     let text = format!(
-        "## Load\n\nThe node with most load for its weight, times its share, a moment after the load began and {} s later; at best: what the heaviest slot alone is, \
-         or 1. {RATE} requests a second under {KEYS} keys, of which the {HOT} most popular are one node's at first, one in {READS_PER_WRITE} a write, each sent to the key's primary; three nodes with {} % of a processor each, \
-         six with half of that. Not one request failed. p99: of batches, {BATCHES} a second; even: that of as many such nodes whose keys are all asked for alike, in turns of {} ms, so that whatever disturbs this machine disturbs both; medians of {ROUNDS} rounds, of {} s each for both. \
-         The balancer was told that load matters from a thousandth of a processor on (`busy=0.001`): these nodes have little to do.\n\n\
-         | load | before | after | at best | slots handed over | failovers | p99, ms | even | × | ≤ {MOST}, or {OF_BEST} × the best, and p99 ≤ {P99_MOST} × |\n\
-         |---|--:|--:|--:|--:|--:|--:|--:|--:|---|\n{rows}\n",
+        "## Skewed load\n\n*before* and *after* are the imbalance (the busiest node's load \
+         divided by its weighted fair share) shortly after the load starts and {} s later. *best \
+         possible* is the imbalance that the heaviest slot alone causes, or 1. The load is {RATE} \
+         requests/s over {KEYS} keys, sent to each key's primary. One request in \
+         {READS_PER_WRITE} is a write, and the {HOT} most popular keys start on one node. Three \
+         nodes get {} % of a CPU each, and six nodes half of that. No request failed.\n\nThe p99 \
+         is over batches, {BATCHES} per second. *uniform* is the p99 of an identical cluster \
+         under a uniform load. The two loads alternate every {} ms, so that noise on the machine \
+         affects both. Figures are medians of {ROUNDS} rounds of {} s per load. These nodes are \
+         lightly loaded, so the balancer's threshold is lowered to a thousandth of a CPU \
+         (`busy=0.001`).\n\n| load | before | after | best possible | slots handed over | \
+         failovers | p99, ms | uniform | ratio | target: ≤ {MOST} or {OF_BEST} × best, and p99 ≤ \
+         {P99_MOST} × |\n|---|--:|--:|--:|--:|--:|--:|--:|--:|---|\n{rows}\n",
         SETTLE.as_secs(),
         LOADED / 10,
         TURN.as_millis(),
@@ -435,7 +442,8 @@ fn balanced(
     let moved = cluster.slots_since(idx, "hand-over")?;
     let is_met = after <= MOST.max(best * OF_BEST) && failovers == 0 && ratio <= P99_MOST;
     say(&format!(
-        "{name}: {before:.2} to {after:.2}, at best {best:.2}; p99 {p99:.1} ms, even {even:.1} ms, {ratio:.2} ×"
+        "{name}: imbalance {before:.2} to {after:.2}, best possible {best:.2}; p99 {p99:.1} ms, \
+         uniform {even:.1} ms, {ratio:.2} ×"
     ))?;
     let row = format!(
         "| {name} | {before:.2} | {after:.2} | {best:.2} | {moved} | {failovers} | {p99:.1} | {even:.1} | {ratio:.2} | {} |\n",
@@ -448,14 +456,14 @@ fn balanced(
 /// Returns the imbalance: the load of the busiest node divided by its fair share.
 fn level(cluster: &Cluster) -> anyhow::Result<f64> {
     let plan = cluster.ask(0, "GET /v1/cluster/balancer/plan", "")?;
-    plan["imbalance"].as_f64().context("a plan tells the imbalance")
+    plan["imbalance"].as_f64().context("the balancer plan has no imbalance")
 }
 
 /// Returns the lowest imbalance that any assignment of whole slots can reach.
 fn best(cluster: &Cluster) -> anyhow::Result<f64> {
     let load = cluster.ask(0, "GET /v1/cluster/load?slots=1", "")?;
     let cpu = |row: &Value| row["cpu"].as_f64().unwrap_or(0.0);
-    let nodes = load["nodes"].as_array().context("a load has nodes")?;
+    let nodes = load["nodes"].as_array().context("the load report has no nodes")?;
     let all: f64 = nodes.iter().map(cpu).sum();
     let heaviest = load["slots"].as_array().into_iter().flatten().map(cpu).fold(0.0, f64::max);
     Ok((heaviest * nodes.len() as f64 / all).max(1.0))

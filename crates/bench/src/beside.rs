@@ -49,16 +49,19 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<()> {
     add("Ringhold", ours(&tool)?)?;
     for timeout in TIMEOUTS {
         let [killed, frozen] = FAULTS.map(|(_, signal)| theirs(timeout, signal));
-        add(&format!("Redis Cluster, time-out {timeout} ms"), [killed?, frozen?])?;
+        add(&format!("Redis Cluster, timeout {timeout} ms"), [killed?, frozen?])?;
     }
     let text = format!(
-        "Three nodes with two copies of each slot, and three primaries of Redis Cluster with a replica each. One after the other is killed (kill -9), or frozen (SIGSTOP); \
-         `redis-cli` writes a key of it through another node until that is acknowledged. Milliseconds from the fault on, the median of {PRIMARIES} nodes, the least and the most; \
-         a `redis-cli` takes some of them itself.\n\n| | killed | frozen |\n|---|--:|--:|\n{rows}\n"
+        "Ringhold runs three nodes with two replicas of each slot. Redis Cluster runs three \
+         primaries with one replica each. Each node or primary in turn is killed (kill -9) or \
+         frozen (SIGSTOP), and `redis-cli` retries a write to one of its keys through another \
+         node until the write is acknowledged. Times are in ms from the fault: the median of \
+         {PRIMARIES} nodes, with the minimum and maximum. They include the run time of \
+         `redis-cli`.\n\n| | killed | frozen |\n|---|--:|--:|\n{rows}\n"
     );
     record::write(
         root,
-        ("beside", "Failover beside Redis Cluster"),
+        ("beside", "Failover compared with Redis Cluster"),
         "cargo xtask bench beside",
         &text,
         &figures,
@@ -71,7 +74,7 @@ fn wait_for(port: u16, key: &str) -> anyhow::Result<f64> {
     let (port, clock) = (port.to_string(), Clock::start());
     let write =
         || (text_of("redis-cli", &["-p", &port, "set", key, "v"]).ok()? == "OK").then_some(());
-    clock.wait_for(RECOVERY_MAX, write).context("nobody takes over")?;
+    clock.wait_for(RECOVERY_MAX, write).context("timed out waiting for a failover")?;
     Ok(clock.now().as_secs_f64() * 1e3)
 }
 
@@ -86,7 +89,7 @@ fn ours(tool: &str) -> anyhow::Result<[Vec<f64>; 2]> {
             let key = (0..1000).map(|number| format!("key:{number}")).find(is_its);
             let other = cluster.doors()[(victim + 1) % PRIMARIES].resp.port();
             cluster.signal(victim, signal)?;
-            waits.push(wait_for(other, &key.context("a node has keys")?)?);
+            waits.push(wait_for(other, &key.context("found no key on the node")?)?);
             cluster.signal(victim, Signal::KILL)?;
             cluster.restart(victim)?;
             say(&format!("ringhold: {:.0} ms", waits[victim]))?;
@@ -102,7 +105,7 @@ fn theirs(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
     let mut servers = Vec::new();
     for _ in 0..2 * PRIMARIES {
         let port = std::iter::repeat_with(free_port).find(|port| !matches!(port, Ok(PORT_MAX..)));
-        let port = port.context("there are ports")??;
+        let port = port.context("found no free port")??;
         let flags = format!(
             "--port {port} --bind 127.0.0.1 --cluster-enabled yes --cluster-config-file {port}.conf --cluster-node-timeout {timeout} --dir {} --save  --appendonly no",
             folder.0.display()
@@ -129,23 +132,23 @@ fn theirs(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
         };
         (servers[..PRIMARIES].iter().all(is_copied) && servers.iter().all(knows)).then_some(())
     };
-    Clock::start().wait_for(RECOVERY_MAX, is_whole).context("Redis Cluster does not form")?;
+    Clock::start().wait_for(RECOVERY_MAX, is_whole).context("timed out waiting for Redis Cluster to form")?;
     let mut waits = Vec::new();
     for victim in 0..PRIMARIES {
         let nodes = ask(servers[victim].port, ["cluster", "nodes"])?;
         // Each line is `<id> <address> <flags> <primary id> … <first slot range>`.
         let rows: Vec<Vec<&str>> = nodes.lines().map(|line| line.split(' ').collect()).collect();
         let own =
-            rows.iter().find(|row| row[2].starts_with("myself")).context("it knows itself")?;
-        let replica = rows.iter().find(|row| row[3] == own[0]).context("it has a replica")?;
-        let port = replica[1].split([':', '@']).nth(1).context("an address")?.parse()?;
-        let slots = own.get(8).and_then(|slots| slots.split_once('-')).context("it has slots")?;
+            rows.iter().find(|row| row[2].starts_with("myself")).context("CLUSTER NODES does not list the node itself")?;
+        let replica = rows.iter().find(|row| row[3] == own[0]).context("the primary has no replica")?;
+        let port = replica[1].split([':', '@']).nth(1).context("the replica's address has no port")?.parse()?;
+        let slots = own.get(8).and_then(|slots| slots.split_once('-')).context("the primary has no slot range")?;
         let slots = slots.0.parse::<u16>()?..=slots.1.parse::<u16>()?;
         let is_its = |key: &String| slots.contains(&Slot::of_key(key.as_bytes()).number());
         let key = (0..1000).map(|number| format!("key:{number}")).find(is_its);
         let pid = i32::try_from(servers[victim].pid())?;
-        kill_process(Pid::from_raw(pid).context("a process")?, signal)?;
-        waits.push(wait_for(port, &key.context("every primary has keys")?)?);
+        kill_process(Pid::from_raw(pid).context("invalid process ID")?, signal)?;
+        waits.push(wait_for(port, &key.context("found no key on the primary")?)?);
         say(&format!("redis, {timeout} ms: {:.0} ms", waits[victim]))?;
     }
     Ok(waits)

@@ -37,7 +37,7 @@ pub(crate) struct Client {
 impl Client {
     /// Connects to `port` on localhost.
     pub(crate) fn open(port: u16, protocol: Protocol) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).context("no connection")?;
+        let stream = TcpStream::connect(("127.0.0.1", port)).context("cannot connect to the server")?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(SILENCE_MAX))?;
         stream.set_write_timeout(Some(SILENCE_MAX))?;
@@ -107,7 +107,7 @@ impl Client {
         let is_stored = matches!(line, b"+OK" | b"STORED");
         ensure!(
             is_stored || is_refused,
-            "the answer to a write is {}",
+            "unexpected reply to a write: {}",
             String::from_utf8_lossy(line)
         );
         self.from += len + 2;
@@ -127,7 +127,7 @@ impl Client {
             _ if line.starts_with(b"VALUE ") => {
                 line.rsplit(|&byte| byte == b' ').next().unwrap_or_default()
             }
-            _ => bail!("the answer to a read is {}", String::from_utf8_lossy(line)),
+            _ => bail!("unexpected reply to a read: {}", String::from_utf8_lossy(line)),
         };
         let value_len: usize = std::str::from_utf8(digits)?.parse()?;
         let end: &[u8] = if self.protocol == Protocol::Resp { b"\r\n" } else { b"\r\nEND\r\n" };
@@ -136,7 +136,7 @@ impl Client {
         let start = self.from + start;
         let value = start..start + value_len;
         self.from = value.end + end.len();
-        ensure!(&self.input[value.end..self.from] == end, "a value ends where it says");
+        ensure!(&self.input[value.end..self.from] == end, "a value does not end at its announced length");
         Ok(Some(&self.input[value]))
     }
 
@@ -145,7 +145,7 @@ impl Client {
         self.out.extend_from_slice(b"PING\r\n");
         self.flush()?;
         let len = self.line()?;
-        ensure!(&self.input[self.from..self.from + len] == b"+PONG", "the answer is PONG");
+        ensure!(&self.input[self.from..self.from + len] == b"+PONG", "unexpected reply to PING");
         self.from += len + 2;
         Ok(())
     }

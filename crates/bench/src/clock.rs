@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::time::{ClockId, clock_gettime};
 
 /// Returns the current instant.
-#[expect(clippy::disallowed_methods, reason = "measuring is what this is for")]
+#[expect(clippy::disallowed_methods, reason = "benchmarks measure real time")]
 pub(crate) fn now() -> Instant {
     Instant::now()
 }

@@ -38,10 +38,10 @@ impl<'a> Plan<'a> {
             match *pair {
                 ["--part", part] if PARTS.contains(&part) => plan.part = Some(part),
                 ["--rounds", count] => plan.rounds = count.parse().context("--rounds")?,
-                _ => bail!("bench cluster knows --part set|move|latency|map and --rounds N"),
+                _ => bail!("usage: bench cluster [--part set|move|latency|map] [--rounds N]"),
             }
         }
-        ensure!(plan.rounds > 0, "at least one round");
+        ensure!(plan.rounds > 0, "--rounds must be at least 1");
         Ok(plan)
     }
 }
@@ -66,7 +66,7 @@ pub(crate) fn run(root: &Path, plan: &Plan<'_>) -> anyhow::Result<()> {
     }
     let after = record::processor_ticks()?;
     let stolen = 100.0 * (after[1] - before[1]) as f64 / (after[0] - before[0]) as f64;
-    writeln!(text, "The host gave {stolen:.1} % of the processors' time to others (steal).")?;
+    writeln!(text, "CPU steal time: {stolen:.1} %.")?;
     let part = plan.part.map_or_else(String::new, |part| format!(" --part {part}"));
     let command = format!("cargo xtask bench cluster{part} --rounds {}", plan.rounds);
     let topic = plan.part.map_or_else(|| "cluster".to_owned(), |part| format!("cluster-{part}"));
@@ -87,7 +87,7 @@ fn used(pids: &[u32]) -> anyhow::Result<f64> {
     let mut sum = 0.0;
     for pid in pids {
         let line = std::fs::read_to_string(format!("/proc/{pid}/stat"))?;
-        let (_, fields) = line.rsplit_once(')').context("a process has a name")?;
+        let (_, fields) = line.rsplit_once(')').context("malformed /proc/PID/stat")?;
         for ticks in fields.split_whitespace().skip(11).take(2) {
             sum += ticks.parse::<f64>()? * tick_us;
         }
@@ -102,15 +102,18 @@ fn maps(tool: &str) -> anyhow::Result<(String, Value)> {
         let times = times_of_maps(tool, nodes)?;
         let (middle, longest) = (median(&times), times.iter().copied().fold(0.0, f64::max));
         say(&format!(
-            "{nodes} nodes know a new map after {middle:.1} ms, at most {longest:.1} ms"
+            "{nodes} nodes: a new map propagates in {middle:.1} ms (median), {longest:.1} ms \
+             (maximum)"
         ))?;
         let verdict = verdict(longest < KNOWN_MAX_MS);
         writeln!(rows, "| {nodes} | {middle:.1} | {longest:.1} | < {KNOWN_MAX_MS}: {verdict} |")?;
         figures[nodes.to_string()] = json!({ "median_ms": middle, "longest_ms": longest });
     }
     let text = format!(
-        "## A new map\n\nms from asking one node for a change until each has answered that it has the map with it ({CHANGES} changes; each node is asked every 5 ms, \
-         over a new connection: that is in the time; all nodes are on this machine).\n\n| nodes | median | longest | must |\n|--:|--:|--:|---|\n{rows}\n"
+        "## Map propagation\n\nTime in ms from a change request on one node until every node \
+         reports the new map, over {CHANGES} changes. All nodes run on this machine. Each node is \
+         polled every 5 ms over a new connection, which is included in the time.\n\n| nodes | \
+         median | maximum | target |\n|--:|--:|--:|---|\n{rows}\n"
     );
     Ok((text, figures))
 }
@@ -131,7 +134,7 @@ fn times_of_maps(tool: &str, nodes: usize) -> anyhow::Result<Vec<f64>> {
                 let map = cluster.ask(node, "GET /v1/cluster?slots=false", "").ok()?;
                 (map["index"].as_u64() > Some(idx)).then_some(())
             };
-            clock.wait_for(Duration::from_secs(5), knows).context("a node knows no new map")?;
+            clock.wait_for(Duration::from_secs(5), knows).context("timed out waiting for a node to receive the new map")?;
         }
         times.push((clock.now() - begin).as_secs_f64() * 1e3);
     }

@@ -41,10 +41,10 @@ impl<'a> Plan<'a> {
             match *pair {
                 ["--rounds", number] => plan.rounds = number.parse().context("--rounds")?,
                 ["--fault", fault] => plan.fault = fault,
-                _ => bail!("bench failover knows --rounds N and --fault NAME"),
+                _ => bail!("usage: bench failover [--rounds N] [--fault NAME]"),
             }
         }
-        ensure!(plan.rounds > 0, "at least one round");
+        ensure!(plan.rounds > 0, "--rounds must be at least 1");
         plan.fault(0)?;
         Ok(plan)
     }
@@ -61,23 +61,26 @@ impl<'a> Plan<'a> {
             "deaf" => Fault::Deaf,
             "mute" => Fault::Mute,
             "link" => Fault::Link,
-            _ => bail!("--fault is kill, stop, pause, vanish, cut, deaf, mute or link"),
+            _ => bail!("--fault must be kill, stop, pause, vanish, cut, deaf, mute or link"),
         })
     }
 
     /// Describes the fault for the report, as the predicate of "one node ...".
     fn deed(self) -> &'static str {
         match self.fault {
-            "kill" => "is killed (kill -9), and started again when others have taken over",
-            "stop" => "is frozen (SIGSTOP) until others have taken over",
+            "kill" => "is killed (kill -9) and restarted after the failover",
+            "stop" => "is frozen (SIGSTOP) until the failover is complete",
             "pause" => {
-                "is frozen (SIGSTOP) for 150 to 780 ms, until before, while or after others take over"
+                "is frozen (SIGSTOP) for 150 to 780 ms, resuming before, during or after the \
+                 failover"
             }
             "vanish" => "has its network link taken down",
-            "cut" => "does not hear the other nodes, nor they it; clients reach all",
-            "deaf" => "does not hear the other nodes; they hear it, and clients reach all",
-            "mute" => "is not heard by the other nodes; it hears them, and clients reach all",
-            _ => "and the next one do not hear each other; all else do",
+            "cut" => "is partitioned from the other nodes in both directions, while clients reach \
+                 every node",
+            "deaf" => "receives nothing from the other nodes but can still send, while clients reach \
+                 every node",
+            "mute" => "cannot send to the other nodes but still receives, while clients reach every node",
+            _ => "loses its link to the next node in both directions, while all other links work",
         }
     }
 
@@ -167,16 +170,18 @@ fn page(plan: Plan<'_>, figures: &Value) -> anyhow::Result<String> {
         / figures["ticks"].as_f64().unwrap_or(f64::NAN);
     let rounds = &figures["rounds"];
     let mut text = format!(
-        "Three nodes on this machine, two copies of each slot, {rounds} rounds in each of which one node {}. Meanwhile each of {KEYS} \
-         keys has two clients that write and read through all nodes, over HTTP and RESP, without a pause. Times in ms without an \
-         acknowledgement for a key, from the fault on, for clients that are not with that node. The host took {stolen:.1} % of \
-         the processors' time for others.\n\n| what | figure | must | |\n|---|--:|--:|---|\n",
+        "Three nodes run on this machine with two replicas of each slot. In each of {rounds} \
+         rounds, one node {}. Each of {KEYS} keys has two clients that write and read \
+         continuously through all nodes, over HTTP and RESP. Times are the ms without an \
+         acknowledgment for a key, measured from the fault, for clients that are not connected to \
+         the faulty node. CPU steal time: {stolen:.1} %.\n\n| metric | measured | target | \
+         |\n|---|--:|--:|---|\n",
         plan.deed(),
     );
     let primary = sorted(&figures["primary_ms"]);
     for (idx, hundredths) in [50, 99].into_iter().enumerate() {
         let figure = percentile(&primary, hundredths);
-        write!(text, "| keys whose primary it was: p{hundredths} | {figure:.0} |")?;
+        write!(text, "| keys with their primary on the node: p{hundredths} | {figure:.0} |")?;
         match plan.must() {
             Some(must) => writeln!(text, " {:.0} | {} |", must[idx], verdict(figure <= must[idx]))?,
             None => writeln!(text, " | |")?,
@@ -184,14 +189,15 @@ fn page(plan: Plan<'_>, figures: &Value) -> anyhow::Result<String> {
     }
     let backup = sorted(&figures["backup_ms"]);
     let (p50, p99) = (percentile(&backup, 50), percentile(&backup, 99));
-    writeln!(text, "| keys whose other copy it had: p50, p99 | {p50:.0}, {p99:.0} | | |")?;
+    writeln!(text, "| keys with their backup on the node: p50, p99 | {p50:.0}, {p99:.0} | | |")?;
     let others: Vec<[f64; 2]> = serde_json::from_value(figures["others_ms"].clone())?;
     let is_calm = |[before, during]: &&[f64; 2]| *during <= before.max(OTHERS_MAX_MS);
     let calm = others.iter().filter(is_calm).count();
     let longest = |idx: usize| others.iter().map(|others| others[idx]).fold(0.0, f64::max);
     writeln!(
         text,
-        "| the other keys: longest (before the fault: {:.0}) | {:.0} | in each round 50, or as before its fault | {} in {calm} of {rounds} rounds |",
+        "| other keys: maximum (before the fault: {:.0}) | {:.0} | per round: 50, or the maximum \
+         before the fault | {} in {calm} of {rounds} rounds |",
         longest(0),
         longest(1),
         if calm == others.len() { "met" } else { "**missed**: met" },
@@ -200,15 +206,16 @@ fn page(plan: Plan<'_>, figures: &Value) -> anyhow::Result<String> {
     let (p50, last) = (percentile(&after, 50), percentile(&after, 100));
     writeln!(
         text,
-        "| any key, while the node comes back: p50 of the rounds, longest | {p50:.0}, {last:.0} | | |"
+        "| any key while the node rejoins: p50 over rounds, maximum | {p50:.0}, {last:.0} | | |"
     )?;
     writeln!(text, "| acknowledged writes lost | 0 of {} | 0 | met |", figures["acked"])?;
     writeln!(
         text,
-        "| stale reads ({} were sent to that node during its fault, and answered after it) | 0 of {} | 0 | met |",
+        "| stale reads ({} reads were sent to the node during the fault and completed after it) | \
+         0 of {} | 0 | met |",
         figures["late_reads"], figures["reads"]
     )?;
     writeln!(text, "| writes in doubt | {} | | |", figures["in_doubt"])?;
-    writeln!(text, "| requests refused | {} | | |", figures["refused"])?;
+    writeln!(text, "| requests rejected | {} | | |", figures["refused"])?;
     Ok(text)
 }

@@ -50,7 +50,8 @@ impl Plan {
                 ["--cores", number] => plan.cores = number.parse().context("--cores")?,
                 ["--record", path] => plan.record = Some(path.into()),
                 _ => bail!(
-                    "bench hit-ratio knows --trace FILE, --budget-mib N, --cores N and --record NAME"
+                    "usage: bench hit-ratio [--trace FILE]... [--budget-mib N]... [--cores N] \
+                     [--record NAME]"
                 ),
             }
         }
@@ -94,7 +95,8 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
             let (evacuations, moved, evicted) = engine.work();
             writeln!(
                 std::io::stderr(),
-                "{mib} MiB {}: {:.2} {:.2}, {evacuations} segments evacuated, {moved} moved, {evicted} evicted, {} refused",
+                "{mib} MiB {}: engine {:.2}, simulator {:.2}, {evacuations} segments evacuated, \
+                 {moved} moved, {evicted} evicted, {} rejected",
                 source.name,
                 ratios[0].0,
                 ratios[1].0,
@@ -115,10 +117,13 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
             std::process::Command::new("git").args(["rev-parse", "--short", "HEAD"]).output()?;
         let commit = String::from_utf8_lossy(&commit.stdout).trim().to_owned();
         let head = format!(
-            "# Hit ratio\n\nCommit {commit}. `cargo xtask bench hit-ratio`, engine for {} cores. Hits in per cent of the \
-             requests after the first quarter, in brackets of the bytes. *simulator*: the engine's own policy, entry by \
-             entry, without segments. Sizes: Facebook's ETC (mean 329 B), drawn once per key. *copies*: how often a trace \
-             is repeated with shifted keys so that its keys take three times the budget.\n\n",
+            "# Hit ratio\n\nCommit {commit}. `cargo xtask bench hit-ratio`, with the engine \
+             configured for {} cores. Figures are hit ratios in percent, excluding the first \
+             quarter of the requests, with byte hit ratios in parentheses. *simulator* is the \
+             engine's policy applied per entry, without segments. Value sizes follow Facebook's \
+             ETC distribution (mean 329 B) and are drawn once per key. *copies* is the number of \
+             times that a trace is repeated with shifted keys to make its data three times the \
+             budget.\n\n",
             plan.cores
         );
         std::fs::write(base.with_extension("md"), head + &text)?;
@@ -145,7 +150,7 @@ fn replayed(replay: &Replay, cache: &mut impl Cache) -> Ratio {
     (hits as f64 * 100.0 / counted, hit_bytes as f64 * 100.0 / bytes.max(1) as f64)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "few rows")]
+#[expect(clippy::cast_precision_loss, reason = "the row count is small")]
 fn table(mib: u64, rows: &[Row]) -> anyhow::Result<String> {
     let mut text = format!("## {mib} MiB\n\n| requests | copies | engine - simulator |");
     for name in NAMES {

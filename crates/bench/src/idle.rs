@@ -44,10 +44,10 @@ impl Plan {
             match *pair {
                 ["--rounds", number] => plan.rounds = number.parse().context("--rounds")?,
                 ["--rate", number] => plan.rate = number.parse().context("--rate")?,
-                _ => bail!("bench idle knows --rounds N and --rate N"),
+                _ => bail!("usage: bench idle [--rounds N] [--rate N]"),
             }
         }
-        ensure!(plan.rounds > 0, "at least one round");
+        ensure!(plan.rounds > 0, "--rounds must be at least 1");
         Ok(plan)
     }
 }
@@ -56,11 +56,14 @@ impl Plan {
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let tool = build(root)?;
     let mut text = format!(
-        "{IDLE} idle connections that have written and read a value; {ACTIVE} active ones ask for {} values of 100 B a second, one at a \
-         time each. Latencies in µs from the intended send time, medians of {} rounds of {SECS} s with and without the idle ones in turns; \
-         the ratio is taken within a round (spread in brackets). CPU: µs of the server's processor time a request. Bytes of user memory a connection: growth of the resident memory when all are opened.\n\n\
-         | server | p50 without, with | p99 without, with | p99 ratio | must | CPU without, with | bytes a connection | must |\n\
-         |---|--:|--:|--:|---|--:|--:|---|\n",
+        "{IDLE} idle connections have each written and read one value. {ACTIVE} active \
+         connections read {} values of 100 B per second, without pipelining. Latencies are in µs \
+         from the scheduled send time, as medians of {} rounds of {SECS} s that alternate with \
+         and without the idle connections. The ratio is computed within a round, with its range \
+         in parentheses. *CPU* is the server's CPU time per request in µs. *bytes per connection* \
+         is the growth in resident memory divided by the number of idle connections.\n\n| server \
+         | p50 without, with | p99 without, with | p99 ratio | target | CPU without, with | \
+         bytes per connection | target |\n|---|--:|--:|--:|---|--:|--:|---|\n",
         plan.rate, plan.rounds
     );
     let mut figures = Vec::new();
@@ -111,7 +114,7 @@ fn measure(program: Program, tool: &str, plan: Plan, text: &mut String) -> anyho
         cpu[1],
         must(growth < BYTES_MAX)
     )?;
-    say(&format!("{}: p99 {ratio:.2} ×, {growth:.0} B a connection", program.name()))?;
+    say(&format!("{}: p99 {ratio:.2} ×, {growth:.0} B per connection", program.name()))?;
     Ok(json!({ "server": program.name(), "p50_us_without": of(&without, |load| load.p50),
         "p50_us_with": of(&with, |load| load.p50), "p99_us_without": of(&without, |load| load.p99),
         "p99_us_with": of(&with, |load| load.p99), "cpu_us_without": of(&without, |load| load.cpu),
@@ -138,7 +141,7 @@ fn connect(program: Program, port: u16) -> anyhow::Result<Vec<Client>> {
         let one = std::slice::from_mut(client);
         pipelined(one, [true, false].into_iter(), ask, |client, is_write| {
             let is_right = if is_write { client.stored()? } else { client.got()? == Some(&value) };
-            ensure!(is_right, "an idle connection's value is there");
+            ensure!(is_right, "an idle connection could not write or read its value");
             Ok(())
         })?;
     }
@@ -155,9 +158,9 @@ fn load(tool: &str, server: &Server, plan: Plan, further: &[&str]) -> anyhow::Re
         .args(further)
         .output()?;
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "the load failed: {text}");
+    ensure!(output.status.success(), "the load generator failed: {text}");
     let report: Value = serde_json::from_slice(&output.stdout)?;
-    let figure = |group: &str, name: &str| report[group][name].as_f64().context("a figure");
+    let figure = |group: &str, name: &str| report[group][name].as_f64().context("the load report is missing a figure");
     let (p50, p99) = (figure("latency_us", "p50")?, figure("latency_us", "p99")?);
     Ok(Load { p50, p99, cpu: figure("server_cpu_us", "total")? })
 }

@@ -60,10 +60,10 @@ impl Plan {
                 ["--rounds", number] => plan.rounds = number.parse().context("--rounds")?,
                 ["--fills", number] => plan.fills = number.parse().context("--fills")?,
                 ["--kills", number] => plan.kills = number.parse().context("--kills")?,
-                _ => bail!("bench library knows --rounds N, --fills N and --kills N"),
+                _ => bail!("usage: bench library [--rounds N] [--fills N] [--kills N]"),
             }
         }
-        ensure!(plan.rounds > 0 && plan.fills > 0, "at least one round of each");
+        ensure!(plan.rounds > 0 && plan.fills > 0, "--rounds and --fills must be at least 1");
         Ok(plan)
     }
 }
@@ -81,7 +81,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     let Plan { rounds, fills, kills } = plan;
     let command =
         format!("cargo xtask bench library --rounds {rounds} --fills {fills} --kills {kills}");
-    record::write(root, ("library", "The library's client"), &command, &text, &figures)
+    record::write(root, ("library", "Client library"), &command, &text, &figures)
 }
 
 /// The text and figures of the report being built.
@@ -100,9 +100,12 @@ fn cost(tool: &str, runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> a
     runtime.block_on(client.set_many((0..KEYS).map(|number| (name_of(number), &value))))?;
     writeln!(
         text,
-        "## What a request costs\n\nA node with one thread; {TASKS} requests of 100 B values in flight over HTTP, {SECS} s of each in turns, medians of {} rounds; the load generator has four connections with 16 requests each. \
-         Processor time is the client's, user and system; ratios are taken within a round.\n\n\
-         | | client, µs | load generator, µs | ratio | must | requests a second, client / load generator | must |\n|---|--:|--:|--:|---|--:|---|",
+        "## Cost per request\n\nA single-threaded node serves 100 B values over HTTP, with \
+         {TASKS} requests in flight. The client and the load generator alternate for {SECS} s \
+         each, and figures are medians of {} rounds. The load generator uses four connections \
+         with 16 requests each. CPU time is the client side's user and system time. Ratios are \
+         computed within a round.\n\n| | client, µs | load generator, µs | ratio | target | \
+         throughput, client / load generator | target |\n|---|--:|--:|--:|---|--:|---|",
         plan.rounds
     )?;
     for (name, share) in [("GET", "1"), ("SET", "0")] {
@@ -113,9 +116,9 @@ fn cost(tool: &str, runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> a
                 .args(["--keys", &KEYS.to_string(), "--read-share", share, "--warmup", "100ms"])
                 .args(["--duration", &format!("{SECS}s"), "--quiet", "--json"])
                 .output()?;
-            let told: Value = serde_json::from_slice(&output.stdout).context("bench tells JSON")?;
-            let rate = told["throughput"].as_f64().context("a throughput")?;
-            let theirs = told["own_cores"].as_f64().context("its own cores")? * 1e6 / rate;
+            let told: Value = serde_json::from_slice(&output.stdout).context("cannot parse the load report")?;
+            let rate = told["throughput"].as_f64().context("the load report has no throughput")?;
+            let theirs = told["own_cores"].as_f64().context("the load report has no own_cores")? * 1e6 / rate;
             let (our_rate, ours) = runtime.block_on(load(&client, &value, name == "GET"))?;
             rows[0].push(ours);
             rows[1].push(theirs);
@@ -131,7 +134,7 @@ fn cost(tool: &str, runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> a
             verdict(rate >= THROUGHPUT_RATIO_MIN)
         )?;
         all[name] = json!({ "client_us": rows[0], "generator_us": rows[1], "cpu": ratios[0], "rate": ratios[1] });
-        say(&format!("{name}: {cpu:.2} × the processor time, {rate:.2} × the throughput"))?;
+        say(&format!("{name}: {cpu:.2} × the CPU time, {rate:.2} × the throughput"))?;
     }
     writeln!(text)?;
     Ok(())
@@ -182,10 +185,14 @@ fn local(runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Resu
     let [ratio, beside] = [figures[6], figures[7]].map(|get| get / figures[0]);
     writeln!(
         text,
-        "## A node in the process itself\n\nOne thread, one request after the other, values of 100 B, {KEYS} keys, medians of {} rounds; processor time of that thread. \
-         With a second node the keys are those that the first one decides about, and a write waits for the other's copy.\n\n\
-         | | `get` or `get_now`, ns | `get`, awaited | `set`, ns | must |\n|---|--:|--:|--:|---|\n| `Cache` | {:.0} | | {:.0} | |\n\
-         | `Node::client`, one node | {:.0} | {:.0} | {:.0} | reads < 1,000: {}; ≤ 1.3 × `Cache`: {ratio:.2}, {} |\n| `Node::client`, two nodes | {:.0} | {:.0} | {:.0} | reads < 1,000: {}; ≤ 1.3 × `Cache`: {beside:.2}, {} |\n",
+        "## In-process node\n\nOne thread sends one request at a time, with 100 B values and \
+         {KEYS} keys. Figures are that thread's CPU time, as medians of {} rounds. With two \
+         nodes, only keys whose primary is the local node are used, and each write waits for its \
+         replica.\n\n| | `get` or `get_now`, ns | `get`, awaited | `set`, ns | target \
+         |\n|---|--:|--:|--:|---|\n| `Cache` | {:.0} | | {:.0} | |\n| `Node::client`, one node | \
+         {:.0} | {:.0} | {:.0} | reads < 1,000: {}; ≤ 1.3 × `Cache`: {ratio:.2}, {} |\n| \
+         `Node::client`, two nodes | {:.0} | {:.0} | {:.0} | reads < 1,000: {}; ≤ 1.3 × `Cache`: \
+         {beside:.2}, {} |\n",
         plan.rounds,
         figures[0],
         figures[1],
@@ -200,7 +207,7 @@ fn local(runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> anyhow::Resu
         verdict(figures[4] < LOCAL_NANOS_MAX),
         verdict(beside <= LOCAL_RATIO_MAX),
     )?;
-    say(&format!("in the process: {figures:.0?} ns"))?;
+    say(&format!("in-process: {figures:.0?} ns"))?;
     all["local_ns"] = json!(rows);
     drop(clients);
     [first, third, second].into_iter().for_each(Node::stop);
@@ -230,7 +237,7 @@ async fn nanos(
     }
     let (before, mut prng) = (thread_time(), Prng::new(1));
     for _ in 0..count {
-        ensure!(call(&names[below(&mut prng, names.len())]).await?, "each key has its value");
+        ensure!(call(&names[below(&mut prng, names.len())]).await?, "a key is missing or a write failed");
     }
     Ok((thread_time() - before).as_secs_f64() * 1e9 / f64::from(count))
 }
@@ -238,10 +245,10 @@ async fn nanos(
 /// Returns this thread's CPU time per synchronous call in ns. Fails if a call returns false.
 fn nanos_now((names, count): (&[String], u32), call: impl Fn(&str) -> bool) -> anyhow::Result<f64> {
     let found = names.iter().filter(|name| call(name)).count();
-    ensure!(found == names.len(), "each key has its value");
+    ensure!(found == names.len(), "a key is missing");
     let (before, mut prng) = (thread_time(), Prng::new(1));
     for _ in 0..count {
-        ensure!(call(&names[below(&mut prng, names.len())]), "each key has its value");
+        ensure!(call(&names[below(&mut prng, names.len())]), "a key is missing");
     }
     Ok((thread_time() - before).as_secs_f64() * 1e9 / f64::from(count))
 }
@@ -286,7 +293,7 @@ pub(crate) async fn load(
                             let read = client.get(&name).await?;
                             ensure!(
                                 read.is_some_and(|read| read == value),
-                                "a value is as written"
+                                "a read returned the wrong value"
                             );
                         } else {
                             client.set(&name, &value).await?;
@@ -317,12 +324,14 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::
     let mut callers = Callers::start(&addresses(cluster))?;
     writeln!(
         text,
-        "## How often a missing value is made\n\n{CALLERS} callers in {PROCESSES} processes miss one key at once; three nodes, two copies; making the value takes {} ms, and is counted where it is made.\n\n\
-         | | rounds | made once | twice | more often | callers without the value | must |\n|---|--:|--:|--:|--:|--:|---|",
+        "## Loads per missing value\n\n{CALLERS} callers in {PROCESSES} processes miss the same \
+         key at once, on three nodes with two replicas. Loading the value takes {} ms, and loads \
+         are counted at the origin.\n\n| | rounds | loaded once | twice | more often | callers \
+         without a value | target |\n|---|--:|--:|--:|--:|--:|---|",
         MAKING.as_millis()
     )?;
     for (name, rounds, most) in
-        [("nothing happens", plan.fills, 1), ("its node is killed", plan.kills, 2)]
+        [("no fault", plan.fills, 1), ("primary killed", plan.kills, 2)]
     {
         let (mut counts, mut without) = ([0; 3], 0);
         for round in 0..rounds {
@@ -342,7 +351,7 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::
             without += missed.without;
             if let Some(victim) = victim {
                 cluster.restart(victim)?;
-                say(&format!("round {round}: made {} times", missed.made))?;
+                say(&format!("round {round}: loaded {} times", missed.made))?;
             }
         }
         let is_met = counts[2] == 0 && (most == 2 || counts[1] == 0) && without == 0;
@@ -353,7 +362,8 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::
             verdict(is_met)
         )?;
         all[name] = json!({ "counts": counts, "without": without });
-        say(&format!("{name}: {once} once, {twice} twice, {more} more often, {without} without"))?;
+        say(&format!("{name}: {once} loaded once, {twice} twice, {more} more often, {without} callers \
+             without a value"))?;
     }
     writeln!(text)?;
     Ok(())
@@ -386,8 +396,11 @@ fn expiry(
     let ratio = median(&ratios);
     writeln!(
         text,
-        "## A popular value expires\n\n{READERS} readers of one key, {READS} reads a round; its value lives {} ms and is read as a stale one after that, or it lives for ever; {} rounds of each in turns. \
-         p99 is {ratio:.2} × that of the value that lives (must: {P99_RATIO_MAX}: {}). The longest read took {:.0} ms; making the value {} ms.\n",
+        "## Expiry of a popular value\n\n{READERS} readers make {READS} reads of one key per \
+         round. The value either expires after {} ms and is then served stale, or does not \
+         expire. The two cases alternate for {} rounds each. The p99 with expiry is {ratio:.2} × \
+         the p99 without (target ≤ {P99_RATIO_MAX}: {}). The slowest read took {:.0} ms, and \
+         loading the value takes {} ms.\n",
         2 * MAKING.as_millis(),
         plan.rounds,
         verdict(ratio <= P99_RATIO_MAX),
@@ -408,7 +421,7 @@ async fn read_all(client: &Client, (key, ttl): (&str, Duration)) -> anyhow::Resu
         let call = client.get_or_load(key, make).ttl(ttl).stale_for(Duration::from_secs(60));
         call.await.map(|value| value.is_some())
     };
-    ensure!(read(client.clone(), key.to_owned()).await?, "it is made");
+    ensure!(read(client.clone(), key.to_owned()).await?, "the first load returned no value");
     let readers: Vec<_> = (0..READERS)
         .map(|_| {
             let (client, key) = (client.clone(), key.to_owned());
@@ -416,7 +429,7 @@ async fn read_all(client: &Client, (key, ttl): (&str, Duration)) -> anyhow::Resu
                 let mut times = Vec::new();
                 for _ in 0..READS / READERS {
                     let begin: Instant = now();
-                    ensure!(read(client.clone(), key.clone()).await?, "it is there");
+                    ensure!(read(client.clone(), key.clone()).await?, "a read returned no value");
                     times.push(now() - begin);
                     // Pace the reads so that the round lasts long enough for the value to expire
                     // several times.

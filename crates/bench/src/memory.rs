@@ -70,10 +70,10 @@ impl Plan {
                 ["--rounds", number] => plan.rounds = number.parse().context("--rounds")?,
                 ["--lens", "same"] => plan.lens = Lens::Same,
                 ["--lens", "other"] => plan.lens = Lens::Other,
-                _ => bail!("bench memory knows --entries N, --rounds N and --lens same|other"),
+                _ => bail!("usage: bench memory [--entries N] [--rounds N] [--lens same|other]"),
             }
         }
-        ensure!(plan.entries > 0, "at least one entry");
+        ensure!(plan.entries > 0, "--entries must be at least 1");
         Ok(plan)
     }
 }
@@ -87,7 +87,7 @@ pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
     for program in [Program::Ringhold, Program::RedisLru, Program::Memcached] {
         let ample = ((u64::from(plan.entries) * 400) >> 20).max(64);
         let ample = overhead(program, &tool, plan, ample)?;
-        let taken = ample.filled.context("memory that is not full is measured when filled")?;
+        let taken = ample.filled.context("the server evicted entries despite ample memory")?;
         let full = (taken - ample.empty) * FULL_SHARE.0 / FULL_SHARE.1;
         rows.push(ample);
         rows.push(overhead(program, &tool, plan, (full >> 20).max(8))?);
@@ -159,7 +159,7 @@ fn overhead(program: Program, tool: &str, plan: Plan, limit_mib: u64) -> anyhow:
     let turned = server.settled_rss()?;
     let (entries, held) = held(&mut clients, plan)?;
     say(&format!(
-        "{} {limit_mib} MiB: written over, {} KiB, {entries} entries, {refused} writes refused",
+        "{} {limit_mib} MiB: overwritten, {} KiB, {entries} entries, {refused} writes rejected",
         program.name(),
         turned / 1024
     ))?;
@@ -193,7 +193,7 @@ fn held(clients: &mut [Client], plan: Plan) -> anyhow::Result<(u32, u64)> {
     pipelined(clients, 0..plan.entries, get, |client, number| {
         if let Some(found) = client.got()? {
             write_value(number, (plan.rounds, plan.lens), &mut value);
-            ensure!(found == value, "key {number} has a value that was not written last");
+            ensure!(found == value, "key {number} does not have its most recent value");
             entries += 1;
             bytes += as_u64(KEY_LEN + value.len());
         }
@@ -244,15 +244,16 @@ fn table(plan: Plan, rows: &[Row]) -> anyhow::Result<String> {
     let lens = match plan.lens {
         Lens::Same => "the same length".to_owned(),
         Lens::Other => {
-            format!("{} to {} B, none of which fits into its predecessor's place", LENS.0, LENS.1)
+            format!("{} to {} B, none of which can reuse its predecessor's allocation", LENS.0, LENS.1)
         }
     };
     let mut text = format!(
-        "## Overhead per entry\n\n{} entries, keys of {KEY_LEN} B, values of {FIRST_LEN} B, then {} turnover(s) in random order \
-         by values of {}; no time to live. Bytes of resident memory \
-         beyond the empty process, keys and values. Must: at most {OVERHEAD_MAX} after a turnover.\n\n\
-         | server | limit, MiB | empty, KiB | filled, KiB | turned over, KiB | entries in the end | overhead filled | overhead turned over | must |\n\
-         |---|--:|--:|--:|--:|--:|--:|--:|---|\n",
+        "## Overhead per entry\n\n{} entries with {KEY_LEN} B keys and {FIRST_LEN} B values, \
+         without a TTL, followed by {} turnover(s) in random order with values of {}. Overhead is \
+         the resident memory per entry, in bytes, beyond the empty process, the keys and the \
+         values. Target: at most {OVERHEAD_MAX} after a turnover.\n\n| server | limit, MiB | \
+         empty, KiB | filled, KiB | after turnover, KiB | final entries | overhead when filled | \
+         overhead after turnover | target |\n|---|--:|--:|--:|--:|--:|--:|--:|---|\n",
         plan.entries, plan.rounds, lens
     );
     for row in rows {

@@ -19,11 +19,11 @@ const MOVED_MAX: f64 = 1.05;
 
 /// The changes, in an order that restores the original cluster.
 const CHANGES: [(Change, &str); 5] = [
-    (Change::Add, "a fourth node is added"),
-    (Change::Drain, "it is drained, and stays"),
-    (Change::Undrain, "it takes data again"),
-    (Change::Remove, "it is removed for good"),
-    (Change::Restart, "three nodes are restarted in turn"),
+    (Change::Add, "add a fourth node"),
+    (Change::Drain, "drain the node"),
+    (Change::Undrain, "undrain the node"),
+    (Change::Remove, "remove the node"),
+    (Change::Restart, "rolling restart of three nodes"),
 ];
 
 /// Parses the flags and returns the number of rounds.
@@ -31,7 +31,7 @@ pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<usize> {
     match *flags {
         [] => Ok(5),
         ["--rounds", number] => number.parse().context("--rounds"),
-        _ => bail!("bench operations knows --rounds N"),
+        _ => bail!("usage: bench operations [--rounds N]"),
     }
 }
 
@@ -52,10 +52,12 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
         }
     }
     let mut text = format!(
-        "Three nodes on this machine, two copies of each slot. Each of {KEYS} keys has two clients that write and read through all \
-         nodes, over HTTP/1.1 and without a pause; no request is sent twice. Sums and longest times of {rounds} rounds.\n\n\
-         | meanwhile | requests | answered as not executed | failed (must: 0) | longest without an acknowledgement for a key, ms | took, ms | copies of slots moved, \
-         of the least possible (must: {MOVED_MAX}) |\n|---|--:|--:|--:|--:|--:|--:|\n"
+        "Three nodes run on this machine with two replicas of each slot. Each of {KEYS} keys has \
+         two clients that write and read continuously through all nodes over HTTP/1.1, without \
+         retries. Counts are totals and times are maximums over {rounds} rounds.\n\n| change | \
+         requests | rejected as not executed | failed (target: 0) | longest time without an \
+         acknowledgment for a key, ms | duration, ms | replicas moved / minimum (target: ≤ \
+         {MOVED_MAX}) |\n|---|--:|--:|--:|--:|--:|--:|\n"
     );
     let mut figures = json!({});
     for ((_, name), outcomes) in CHANGES.iter().zip(&outcomes) {
@@ -67,7 +69,7 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
         let copies: Option<Vec<u64>> = outcomes.iter().map(|it| it.copies).collect();
         let moved = copies.map_or_else(String::new, |copies| {
             let least = COPIES_MIN * copies.len() as u64;
-            #[expect(clippy::cast_precision_loss, reason = "a ratio with two digits")]
+            #[expect(clippy::cast_precision_loss, reason = "the ratio is printed with two decimals")]
             let ratio = copies.iter().sum::<u64>() as f64 / least as f64;
             format!("{ratio:.2} {}", verdict(ratio <= MOVED_MAX))
         });

@@ -58,7 +58,7 @@ const CASES: &[Case] = &[
 
 /// Runs the case named `only`, or all cases, and writes the report.
 pub(crate) fn run(root: &Path, only: Option<&str>, rounds: usize, secs: u32) -> anyhow::Result<()> {
-    ensure!(rounds > 0, "at least one round");
+    ensure!(rounds > 0, "--rounds must be at least 1");
     let ours = build(root)?;
     let ours = Path::new(&ours);
     let mut rows = Vec::new();
@@ -67,7 +67,7 @@ pub(crate) fn run(root: &Path, only: Option<&str>, rounds: usize, secs: u32) -> 
         let b = start_peer(case.1)?;
         rows.push(compare(ours, case, &a, &b, rounds, secs)?);
     }
-    ensure!(!rows.is_empty(), "no such case");
+    ensure!(!rows.is_empty(), "unknown --case");
     record(root, &rows)
 }
 
@@ -108,7 +108,7 @@ fn compare(
         _ => Value::Null,
     };
     let (median, low, high) = (ratios[rounds / 2], ratios[0], ratios[rounds - 1]);
-    let line = format!("{}: {median:.2} × ({low:.2}–{high:.2}), must {}", case.0, case.3);
+    let line = format!("{}: {median:.2} × ({low:.2}–{high:.2}), required {}", case.0, case.3);
     writeln!(std::io::stderr(), "{line}")?;
     Ok(json!({ "case": case.0, "median": median, "low": low, "high": high,
         "must": case.3, "goal": case.4, "load": case.2, "throughput": speeds[rounds / 2],
@@ -121,7 +121,7 @@ fn cpu(report: &Value) -> anyhow::Result<f64> {
 }
 
 fn number(of: &Value, name: &str) -> anyhow::Result<f64> {
-    of[name].as_f64().with_context(|| format!("the load reports no {name}"))
+    of[name].as_f64().with_context(|| format!("the load report has no {name}"))
 }
 
 /// Runs the load generator against `server` and returns its JSON report.
@@ -136,8 +136,8 @@ fn load(tool: &Path, server: &Server, flags: &str, secs: u32) -> anyhow::Result<
     }
     let output = command.output()?;
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    ensure!(output.status.success(), "the load on {} failed: {text}", server.protocol);
-    serde_json::from_slice(&output.stdout).context("the load reports")
+    ensure!(output.status.success(), "the load generator failed on {}: {text}", server.protocol);
+    serde_json::from_slice(&output.stdout).context("cannot parse the load report")
 }
 
 fn start_ours(tool: &Path, peer: Peer) -> anyhow::Result<Server> {
@@ -208,8 +208,9 @@ fn start(program: &str, flags: &str, port: u16, protocol: &'static str) -> anyho
 }
 
 fn record(root: &Path, rows: &[Value]) -> anyhow::Result<()> {
-    let mut text = "How many times less processor time a request costs than with the peer, and how many times more requests a second are answered (medians).\n\n\
-        | case | processor | spread | must | goal | requests a second |\n|---|--:|--:|--:|--:|--:|\n"
+    let mut text = "*CPU* is the peer's CPU time per request divided by Ringhold's. *throughput* is \
+         Ringhold's requests per second divided by the peer's. Both are medians.\n\n| case | CPU \
+         | range | required | goal | throughput |\n|---|--:|--:|--:|--:|--:|\n"
         .to_owned();
     let mut latencies = String::new();
     for row in rows {
@@ -233,8 +234,9 @@ fn record(root: &Path, rows: &[Value]) -> anyhow::Result<()> {
     if !latencies.is_empty() {
         write!(
             text,
-            "\nms from the time at which a request was to be sent until its answer, p50 / p99 / p99.9, in {LATENCY_SECS} s at the same offered rate.\n\n\
-             | case | requests a second | ringhold | peer |\n|---|--:|--:|--:|\n{latencies}"
+            "\nLatency in ms from the scheduled send time to the reply (p50 / p99 / p99.9), over \
+             {LATENCY_SECS} s at the same offered rate.\n\n| case | requests/s | ringhold | peer \
+             |\n|---|--:|--:|--:|\n{latencies}"
         )?;
     }
     record::write(

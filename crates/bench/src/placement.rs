@@ -52,10 +52,10 @@ impl Plan {
         for pair in flags.chunks(2) {
             match *pair {
                 ["--rounds", number] => plan.rounds = number.parse().context("--rounds")?,
-                _ => bail!("bench placement knows --rounds N"),
+                _ => bail!("usage: bench placement [--rounds N]"),
             }
         }
-        ensure!(plan.rounds > 0, "at least one round");
+        ensure!(plan.rounds > 0, "--rounds must be at least 1");
         Ok(plan)
     }
 }
@@ -70,10 +70,11 @@ struct Figures {
 
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
-    let mut text = "Equal nodes, 16384 slots, one copy of each. *Most*: slots of the fullest node over the mean. *Joins*, *leaves*: slots that \
-                    change their node when one joins or leaves, over the slots of that node's share, which must move. Look-ups: ns of \
-                    processor time from a slot's number to its node.\n\n\
-                    | nodes | hash | most | joins | leaves | look-up, ns |\n|--:|---|--:|--:|--:|--:|\n"
+    let mut text = "Equal nodes and 16384 slots with one replica each. *max / mean* is the slot count of the \
+         fullest node divided by the mean. *join* and *leave* are the slots that move when one \
+         node joins or leaves, divided by that node's share, which is the minimum. *lookup* is \
+         the CPU time to map a slot number to its node.\n\n| nodes | hash | max / mean | join | \
+         leave | lookup, ns |\n|--:|---|--:|--:|--:|--:|\n"
         .to_owned();
     let mut figures = Vec::new();
     for nodes in NODES {
@@ -216,8 +217,9 @@ fn plans(rounds: usize) -> anyhow::Result<(String, Value)> {
     let joins_ms = time(&names, None, &before)?;
     let leaves_ms = time(&names[..1000], Some(0), &before)?;
     let text = format!(
-        "\nPlacement and plan of two copies on 1000 nodes, ms of processor time (must: {PLAN_MS_MAX:.0}): from nothing {fresh_ms:.1}, one joins {joins_ms:.1}, \
-         one leaves {leaves_ms:.1}: {}.\n",
+        "\nCPU time in ms to place two replicas on 1000 nodes and plan the migration (target: < \
+         {PLAN_MS_MAX:.0}): initial placement {fresh_ms:.1}, one node joins {joins_ms:.1}, one \
+         node leaves {leaves_ms:.1}: {}.\n",
         verdict(fresh_ms.max(joins_ms).max(leaves_ms) < PLAN_MS_MAX)
     );
     let figures = json!({ "fresh_ms": fresh_ms, "joins_ms": joins_ms, "leaves_ms": leaves_ms });
@@ -227,9 +229,10 @@ fn plans(rounds: usize) -> anyhow::Result<(String, Value)> {
 /// Measures the slot map that Redis Cluster clients fetch and store: the number of slot ranges and
 /// the size of the `CLUSTER SLOTS` reply.
 fn ranges() -> anyhow::Result<(String, Value)> {
-    let mut text = "\nRanges of slots with one primary, two copies of each, and the bytes of `CLUSTER SLOTS`: placed at once, grown node by \
-                    node, and after one has left and another come, 20 times.\n\n\
-                    | nodes | at once | bytes | grown | bytes | 20 changes later | bytes |\n|--:|--:|--:|--:|--:|--:|--:|\n"
+    let mut text = "\nNumber of slot ranges with a single primary, and size of the `CLUSTER SLOTS` reply, \
+         with two replicas. The cluster is placed at once, grown node by node, and then has a \
+         node replaced 20 times.\n\n| nodes | at once | bytes | grown | bytes | after 20 \
+         replacements | bytes |\n|--:|--:|--:|--:|--:|--:|--:|\n"
         .to_owned();
     let mut figures = Vec::new();
     for nodes in [3, 6, 30] {

@@ -37,14 +37,14 @@ pub(crate) fn earlier(root: &Path, topic: &str) -> anyhow::Result<Option<Value>>
     let date = text_of("date", &["+%F"])?;
     let path = root.join("target/bench").join(format!("{date}-{topic}.json"));
     let Ok(text) = std::fs::read_to_string(path) else { return Ok(None) };
-    let mut record: Value = serde_json::from_str(&text).context("a record is JSON")?;
+    let mut record: Value = serde_json::from_str(&text).context("cannot parse the earlier report as JSON")?;
     let is_ours = record["commit"] == text_of("git", &["rev-parse", "HEAD"])?;
     Ok(is_ours.then(|| record["figures"].take()))
 }
 
 /// Prints a progress line to stderr.
 pub(crate) fn say(line: &str) -> anyhow::Result<()> {
-    writeln!(std::io::stderr(), "{line}").context("the terminal")
+    writeln!(std::io::stderr(), "{line}").context("cannot write to stderr")
 }
 
 /// Returns `met` or `**missed**`.
@@ -79,7 +79,7 @@ pub(crate) fn processor_ticks() -> anyhow::Result<[u64; 2]> {
     let ticks: Vec<u64> = line.split_whitespace().skip(1).flat_map(str::parse).collect();
     // Skip the last two fields (guest time), which the first two already include. See
     // `proc_stat(5)`.
-    Ok([ticks.iter().take(8).sum(), ticks.get(7).copied().context("steal time")?])
+    Ok([ticks.iter().take(8).sum(), ticks.get(7).copied().context("/proc/stat has no steal time")?])
 }
 
 fn processor() -> anyhow::Result<String> {

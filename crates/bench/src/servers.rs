@@ -128,11 +128,11 @@ impl Server {
                 return Ok(server);
             }
             if let Some(status) = server.child.try_wait()? {
-                bail!("{program} ended at start: {status}");
+                bail!("{program} exited during startup: {status}");
             }
             clock::wait(LOOK_PERIOD);
         }
-        bail!("{program} does not listen")
+        bail!("timed out waiting for {program} to listen")
     }
 
     /// Starts `program` without waiting for it to listen.
@@ -153,7 +153,7 @@ impl Server {
         };
         command.args(flags.split(' ')).stdin(Stdio::null());
         let child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        let child = child.with_context(|| format!("{program} does not start"))?;
+        let child = child.with_context(|| format!("cannot start {program}"))?;
         Ok(Self { child, port, protocol, has_keys: true, folder: None })
     }
 
@@ -162,7 +162,7 @@ impl Server {
         let mut sum = 0;
         for thread in std::fs::read_dir(format!("/proc/{}/task", self.pid()))? {
             let text = std::fs::read_to_string(thread?.path().join("schedstat"))?;
-            let nanos = text.split(' ').next().context("a time")?;
+            let nanos = text.split(' ').next().context("malformed schedstat")?;
             sum += nanos.parse::<u64>()?;
         }
         Ok(sum)
@@ -178,8 +178,8 @@ impl Server {
     pub(crate) fn status_kib(&self, field: &str) -> anyhow::Result<u64> {
         let text = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
         let mut lines = text.lines().filter_map(|line| line.split_once(':'));
-        let (_, value) = lines.find(|(name, _)| *name == field).context("no such line")?;
-        value.trim().trim_end_matches(" kB").parse().context("a number of KiB")
+        let (_, value) = lines.find(|(name, _)| *name == field).context("field not found in /proc/PID/status")?;
+        value.trim().trim_end_matches(" kB").parse().context("cannot parse a /proc/PID/status field as KiB")
     }
 
     /// Returns the resident memory in bytes once it changes by at most 0.1 % in a second, or after
@@ -212,7 +212,7 @@ pub(crate) fn build(root: &Path) -> anyhow::Result<String> {
 /// Checks that `program` can be run. The error names the package to install.
 pub(crate) fn require(program: &str) -> anyhow::Result<()> {
     if Command::new(program).arg("-v").output().is_err() {
-        bail!("{program} is missing: apt-get install {program}");
+        bail!("{program} is not installed: run apt-get install {program}");
     }
     Ok(())
 }

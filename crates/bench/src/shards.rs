@@ -49,7 +49,7 @@ impl Shards {
     /// Creates empty shards with a shared limit of `limit` bytes.
     pub(crate) fn new(limit: u64, cores: usize) -> anyhow::Result<Self> {
         let geometry = Geometry::new(&EngineConfig { limit, cores, value_len_max: None })
-            .context("the limit")?;
+            .context("invalid memory limit")?;
         let budget = Budget::new(&geometry);
         let seed = HashSeed::new(1);
         let shard = |idx| Shard::new(idx, geometry, seed, Arc::clone(&budget));

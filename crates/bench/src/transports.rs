@@ -18,9 +18,9 @@ pub(crate) fn parse(flags: &[&str]) -> anyhow::Result<usize> {
     let rounds = match *flags {
         [] => 11,
         ["--rounds", number] => number.parse().context("--rounds")?,
-        _ => bail!("bench transports knows --rounds N"),
+        _ => bail!("usage: bench transports [--rounds N]"),
     };
-    ensure!(rounds > 0, "at least one round");
+    ensure!(rounds > 0, "--rounds must be at least 1");
     Ok(rounds)
 }
 
@@ -44,8 +44,10 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
     let value = "x".repeat(100);
     runtime.block_on(clients[0].set_many((0..KEYS).map(|number| (name_of(number), &value))))?;
     let mut text = format!(
-        "A node with one thread; {TASKS} requests of 100 B values in flight, {SECS} s over each protocol in turns, medians of {rounds} rounds. Processor time is user and system; ratios are taken within a round.\n\n\
-         | | | HTTP | RESP | RESP / HTTP | must |\n|---|---|--:|--:|--:|---|\n"
+        "A single-threaded node serves 100 B values, with {TASKS} requests in flight. The \
+         protocols alternate for {SECS} s each, and figures are medians of {rounds} rounds. CPU \
+         time is user plus system time. Ratios are computed within a round.\n\n| | | HTTP | RESP \
+         | RESP / HTTP | target |\n|---|---|--:|--:|--:|---|\n"
     );
     let mut figures = json!({});
     for (name, is_read) in [("GET", true), ("SET", false)] {
@@ -55,12 +57,12 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
                 let before = server.cpu_nanos()?;
                 let (rate, ours) = runtime.block_on(load(client, &value, is_read))?;
                 let used = server.cpu_nanos()? - before;
-                #[expect(clippy::cast_precision_loss, reason = "some seconds have few digits")]
+                #[expect(clippy::cast_precision_loss, reason = "a few seconds in nanoseconds fit in an f64")]
                 let theirs = used as f64 / 1000.0 / (rate * SECS as f64);
                 costs.push([ours, theirs, rate]);
             }
         }
-        let rows = ["client, µs", "node, µs", "requests a second"];
+        let rows = ["client, µs", "node, µs", "requests/s"];
         for (idx, row) in rows.into_iter().enumerate() {
             let of = |costs: &[Cost]| costs.iter().map(|cost| cost[idx]).collect::<Vec<_>>();
             let [http, resp] = [of(&costs[0]), of(&costs[1])];
@@ -80,6 +82,6 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
         }
     }
     let command = format!("cargo xtask bench transports --rounds {rounds}");
-    let title = ("transports", "The library's client over HTTP and RESP");
+    let title = ("transports", "Client library over HTTP and RESP");
     record::write(root, title, &command, &text, &figures)
 }

@@ -26,12 +26,14 @@ const BATCH: usize = 1000;
 pub(super) fn measure(tool: &str) -> anyhow::Result<(String, Value)> {
     let (without, _) = fill(tool, false)?;
     let (with, moved) = fill(tool, true)?;
-    say(&format!("evicted without the balancer {without}, with it {with}"))?;
+    say(&format!("evicted {without} entries without the balancer, {with} with it"))?;
     let text = format!(
-        "## Memory\n\nNodes with {} of memory. {FIRST} entries of {VALUE_LEN} bytes were written at once and {} more at {RATE} a second, \
-         more than the smaller nodes have room for if all have as many. Each was read once at the end.\n\n\
-         | | evicted | of all | copies moved | |\n|---|--:|--:|--:|---|\n\
-         | balancer paused | {without} | {:.1} % | 0 | |\n| balancer as it is | {with} | {:.1} % | {moved} | must be 0: {} |\n\n",
+        "## Memory\n\nThe nodes have {} of memory. {FIRST} entries of {VALUE_LEN} bytes are \
+         written at full speed, then {} more at {RATE} per second. That exceeds the capacity of \
+         the smaller nodes if all nodes hold the same amount. Each entry is read once at the \
+         end.\n\n| | evicted | share | replicas moved | |\n|---|--:|--:|--:|---|\n| balancer \
+         paused | {without} | {:.1} % | 0 | |\n| balancer running | {with} | {:.1} % | {moved} | \
+         target 0: {} |\n\n",
         NODES.join(", "),
         ALL - FIRST,
         percent(without),
@@ -66,7 +68,7 @@ fn fill(tool: &str, is_balanced: bool) -> anyhow::Result<(usize, u64)> {
         }
         clients.store(first..first + RATE / 10, VALUE_LEN)?;
     }
-    let moved = cluster.slots_since(idx, "filled").context("what was moved")?;
+    let moved = cluster.slots_since(idx, "filled").context("cannot count the moved replicas")?;
     let mut gone = 0;
     for first in (0..ALL).step_by(BATCH) {
         gone += BATCH - clients.count(first..first + BATCH)?;

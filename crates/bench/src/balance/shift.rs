@@ -32,8 +32,8 @@ pub(super) fn measure(tool: &str) -> anyhow::Result<(String, Value)> {
         offer.run(&popularity, &keys, SETTLE)?;
         let p99 = offer.look(&popularity, &keys)?;
         let (even, moved) = (level(cluster)?, cluster.slots_since(idx, "hand-over")?);
-        ensure!(cluster.slots_since(idx, "failover")? == 0, "no node fails");
-        say(&format!("{uneven:.2} to {even:.2}, {moved} slots handed over, p99 {p99:.1} ms"))?;
+        ensure!(cluster.slots_since(idx, "failover")? == 0, "a node failed over during the measurement");
+        say(&format!("imbalance {uneven:.2} to {even:.2}, {moved} slots handed over, p99 {p99:.1} ms"))?;
         levels.push(even);
         write!(rows, "| {uneven:.2} | {even:.2} | {moved} | ")?;
         match before.replace(p99) {
@@ -46,10 +46,15 @@ pub(super) fn measure(tool: &str) -> anyhow::Result<(String, Value)> {
     }
     let (ratio, most) = (median(&ratios), levels.iter().copied().fold(0.0, f64::max));
     let text = format!(
-        "## Other keys become hot\n\nThe load is Zipf 0.99 on three nodes, as for `--part load`, and balanced; then the most popular keys are others, all of another node. A row for each time, the first for the start: the node with most load for its weight, \
-         times its share, a moment after that and {} s later; p99 of batches, {BATCHES} a second, before that, and after it is balanced again, each the median of {LOOKS} times {} s. No node failed, and no request.\n\n\
-         | before | after | slots handed over | p99 before, ms | after | |\n|--:|--:|--:|--:|--:|--:|\n{rows}\n\
-         Median: {ratio:.2} × (must ≤ {P99_MOST}: {}); at most {most:.2} × a node's share (must ≤ {MOST}: {}).\n\n",
+        "## Shifting hot keys\n\nThree nodes serve a Zipf 0.99 load, as in `--part load`. Once it \
+         is balanced, the most popular keys change to keys that are all on another node. The \
+         first row is the initial load and each further row is one shift. *before* and *after* \
+         are the imbalance (the busiest node's load divided by its weighted fair share) shortly \
+         after the shift and {} s later. The p99 is over batches, {BATCHES} per second, before \
+         the shift and after rebalancing. Each p99 is the median of {LOOKS} samples of {} s. No \
+         node or request failed.\n\n| before | after | slots handed over | p99 before, ms | p99 \
+         after, ms | ratio |\n|--:|--:|--:|--:|--:|--:|\n{rows}\nMedian p99 ratio: {ratio:.2} × \
+         (target ≤ {P99_MOST}: {}). Highest imbalance: {most:.2} (target ≤ {MOST}: {}).\n\n",
         SETTLE.as_secs(),
         LOOK.as_secs(),
         verdict(ratio <= P99_MOST),

@@ -63,7 +63,7 @@ pub(super) fn measure(tool: &str) -> anyhow::Result<(String, Value)> {
             let one = nodes.read([nodes.owner; 3], is_mixed)?;
             let three = nodes.read([0, 1, 2], is_mixed)?;
             say(&format!(
-                "one node {:.0} reads/s, three {:.0}; a write waits {:.1} ms",
+                "one node {:.0} reads/s, three nodes {:.0} reads/s; write p99 {:.1} ms",
                 one.rate, three.rate, three.waited
             ))?;
             ratios.push(three.rate / one.rate);
@@ -79,10 +79,13 @@ pub(super) fn measure(tool: &str) -> anyhow::Result<(String, Value)> {
     };
     let rows = row("half", figures[0]) + &row("all", figures[1]);
     let text = format!(
-        "## A hot key\n\nReads a second while one key, written 100 times a second, has half or all of them; {} connections; each node may use a fifth of a processor; medians of 5 rounds in turns. \
-         The other half is of {KEYS} keys, each asked for at the node that has it. One node: all clients ask the one that has the hot key, for that and for others that it has. \
-         Writes: the slowest hundredth while three nodes answer.\n\n\
-         | reads of the hot key | one node | three | | ≥ {MIN} | writes, ms |\n|---|--:|--:|--:|---|--:|\n{rows}\n",
+        "## Hot key\n\nReads per second while one key gets half or all of the reads and is \
+         written 100 times per second. There are {} connections, and each node is limited to a \
+         fifth of a CPU. Figures are medians of 5 alternating rounds. The remaining reads cover \
+         {KEYS} keys and go to each key's primary. *one node*: all clients read from the hot \
+         key's primary, and only keys that it owns. The write p99 is measured while three nodes \
+         serve reads.\n\n| share of reads for the hot key | one node | three nodes | ratio | \
+         target: ≥ {MIN} | write p99, ms |\n|---|--:|--:|--:|---|--:|\n{rows}\n",
         3 * CONNECTIONS,
     );
     let value = |[one, three, ratio, waited]: [f64; 4]| json!({ "one": one, "three": three, "ratio": ratio, "write_p99_ms": waited });
@@ -111,14 +114,14 @@ impl Nodes {
             let count = answered.load(Ordering::Relaxed) - before;
             let rate = count as f64 / (self.clock.now() - begin).as_secs_f64();
             is_over.store(true, Ordering::Relaxed);
-            let panicked = |_| anyhow::anyhow!("a client panicked");
+            let panicked = |_| anyhow::anyhow!("a client thread panicked");
             readers.into_iter().try_for_each(|reader| reader.join().map_err(panicked)?)?;
             let mut waits = Vec::new();
             for writer in writers {
                 waits.extend(writer.join().map_err(panicked)??);
             }
             waits.sort_by(f64::total_cmp);
-            let waited = waits.get(waits.len() * 99 / 100).context("the key was written")?;
+            let waited = waits.get(waits.len() * 99 / 100).context("no write completed")?;
             Ok(Round { rate, waited: *waited })
         })
     }
@@ -143,7 +146,7 @@ impl Nodes {
                 client.flush()?;
             }
             for client in &mut clients {
-                ensure!(client.got()?.is_some(), "it is there");
+                ensure!(client.got()?.is_some(), "a key is missing");
             }
             answered.fetch_add(CONNECTIONS as u64, Ordering::Relaxed);
         }
@@ -169,6 +172,6 @@ impl Nodes {
 fn write(client: &mut Client) -> anyhow::Result<()> {
     client.set(HOT, &[b'v'; VALUE_LEN]);
     client.flush()?;
-    ensure!(client.stored()?, "there is room");
+    ensure!(client.stored()?, "a write was rejected");
     Ok(())
 }

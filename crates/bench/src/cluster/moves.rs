@@ -32,7 +32,7 @@ const SLOWER_MAX: f64 = 2.0;
 const IDLE: Duration = Duration::from_secs(8);
 /// Label of the row that compares the drain with the idle period just before it. That period still
 /// shows the aftereffects of the join, so the row has no target.
-const BY_LATER_IDLE: &str = "drained, by the later idle";
+const BY_LATER_IDLE: &str = "drained, against the later idle period";
 /// Size of a storage engine segment in bytes.
 const SEGMENT_LEN: usize = 32 << 10;
 /// Number of bytes to pre-touch. Exceeds the memory that a migration allocates in all nodes and the
@@ -61,10 +61,16 @@ struct Moved {
 /// Measures the cost of an unthrottled migration. Returns the report text and its figures.
 pub(super) fn speed(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
-        "## Entries move\n\nA fourth node is added to three, which have two copies of each entry, under keys of {KEY_LEN} B; no setting limits it, and nobody asks for anything. Processor time is all that the new node, and the three others together, use \
-         from the order until it is carried out; the senders free what they gave away mostly after that. The host of a virtual machine may take back memory that was free for some seconds, and its work for \
-         the next write to it counts as the writer's. So there are rounds in which another process has written to {} MiB and freed them just before (*warm*). \
-         Medians of {rounds} rounds.\n\n| values, B | memory | entries moved | seconds | MB a second of processor time: who takes them | who send them | must: {SPEED_MIN} |\n|--:|---|--:|--:|--:|--:|---|\n",
+        "## Migration speed\n\nA fourth node joins three nodes that hold two replicas of each \
+         entry, with {KEY_LEN} B keys. The transfer is unthrottled and there is no client load. \
+         CPU time is measured from the request to its completion, for the new node and for the \
+         three senders combined. The senders free most of the migrated memory after that.\n\nA \
+         hypervisor may reclaim memory that has been free for a few seconds, and the cost of \
+         faulting it back in is charged to the next writer. In the *warm* rounds, another process \
+         therefore writes and frees {} MiB just before the migration. Figures are medians of \
+         {rounds} rounds.\n\n| values, B | memory | entries moved | seconds | receiver, MB per \
+         CPU second | senders, MB per CPU second | target: ≥ {SPEED_MIN} \
+         |\n|--:|---|--:|--:|--:|--:|---|\n",
         WARMED_LEN >> 20
     );
     let mut figures = json!({});
@@ -93,9 +99,16 @@ pub(super) fn speed(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)
 pub(super) fn latency(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
     let (len, entries) = VALUES[0];
     let mut text = format!(
-        "## What clients notice\n\nA fourth node is added to three with {entries} entries of {len} B and gets half as many copies, while 200 clients offer {RATE} requests a second (one in five a write) through one node. \
-         Then it is drained. All is compared with {} s before the join in which nothing moves (*idle*), the drain also with as many just before it. Nodes and clients share this machine. In the control nothing moves either, and another process takes as much new memory as the fourth node did, in as much time. \
-         The longer a move lasts, the less its beginning and its end weigh in a percentile. Medians of {rounds} rounds.\n\n| `transfer_rate`, MiB/s | the fourth node | seconds | p99 idle, ms | p99 meanwhile, ms | meanwhile / idle | must: ≤ {SLOWER_MAX} |\n|--:|---|--:|--:|--:|--:|---|\n",
+        "## Client latency during migration\n\nA fourth node joins three nodes that hold \
+         {entries} entries of {len} B, and receives replicas of half of those entries. It is then \
+         drained. Meanwhile 200 clients send {RATE} requests/s (20 % writes) through one node. \
+         Nodes and clients share this machine.\n\nThe baseline (*idle*) is a period of {} s \
+         without migration before the join. The drain is also compared with an equal period just \
+         before it. In the *control*, nothing migrates, but another process allocates as much \
+         memory as the fourth node did, at the same rate. The longer a migration lasts, the less \
+         its start and end affect a percentile. Figures are medians of {rounds} rounds.\n\n| \
+         `transfer_rate`, MiB/s | fourth node | seconds | p99 idle, ms | p99 during, ms | during \
+         / idle | target: ≤ {SLOWER_MAX} |\n|--:|---|--:|--:|--:|--:|---|\n",
         IDLE.as_secs()
     );
     let mut figures = json!({});
@@ -225,7 +238,7 @@ impl<'t> Growth<'t> {
         self.clock.wait(Duration::from_millis(1100));
         let outcome = act();
         kill_process(Pid::from_child(&clients), Signal::INT)?;
-        let p99_us = report(clients)?["latency_us"]["p99"].as_f64().context("a p99")?;
+        let p99_us = report(clients)?["latency_us"]["p99"].as_f64().context("the load report has no p99")?;
         Ok((p99_us / 1e3, outcome))
     }
 
@@ -237,7 +250,7 @@ impl<'t> Growth<'t> {
         );
         let mut command = Command::new(self.tool);
         command.args(words.split(' ')).stdout(Stdio::piped()).stderr(Stdio::null());
-        command.spawn().context("the load")
+        command.spawn().context("cannot start the load generator")
     }
 }
 
@@ -245,5 +258,5 @@ impl<'t> Growth<'t> {
 fn report(load: Child) -> anyhow::Result<Value> {
     let output = load.wait_with_output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
-    serde_json::from_slice(&output.stdout).context("the load reports")
+    serde_json::from_slice(&output.stdout).context("cannot parse the load report")
 }

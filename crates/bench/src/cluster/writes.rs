@@ -42,16 +42,19 @@ struct Case {
 pub(super) fn run(tool: &str, rounds: usize) -> anyhow::Result<(String, Value)> {
     require("redis-server")?;
     let mut text = format!(
-        "## A write and its copy\n\n`SET` of {VALUE_LEN} B, {CONNECTIONS} connections with {PIPELINE} writes each at a time, {WRITES} writes a round; processor time of all \
-         servers a write, medians of {rounds} rounds in turns. Ringhold: three nodes, two copies, acknowledged when both have it; each node is asked for its own keys; \
-         load is measured, the balancer is paused. redis: a primary and a replica, acknowledged before.\n\n\
-         | keys | servers | ringhold, µs | redis, µs | redis / ringhold | must: ≥ {CHEAPER_MIN} |\n|--:|---|--:|--:|--:|---|\n"
+        "## Replicated writes\n\n`SET` of {VALUE_LEN} B over {CONNECTIONS} connections with a \
+         pipeline depth of {PIPELINE}, {WRITES} writes per round. Figures are the CPU time of all \
+         servers per write, as medians of {rounds} alternating rounds. Ringhold runs three nodes \
+         with two replicas and acknowledges a write once both have it. Each write goes to its \
+         primary, load measurement is on and the balancer is paused. Redis runs a primary and a \
+         replica and acknowledges before replicating.\n\n| keys | servers | ringhold, µs | redis, \
+         µs | redis / ringhold | target: ≥ {CHEAPER_MIN} |\n|--:|---|--:|--:|--:|---|\n"
     );
     let mut figures = Vec::new();
     for case @ Case { keys, is_pinned } in CASES {
         let [ours, theirs] = costs(tool, case, rounds)?;
         let ratios: Vec<f64> = theirs.iter().zip(&ours).map(|(their, our)| their / our).collect();
-        let place = if is_pinned { "on one processor" } else { "anywhere" };
+        let place = if is_pinned { "on one CPU" } else { "anywhere" };
         let (our, their, ratio) = (median(&ours), median(&theirs), with_spread(&ratios, 2));
         let verdict = verdict(median(&ratios) >= CHEAPER_MIN);
         writeln!(text, "| {keys} | {place} | {our:.2} | {their:.2} | {ratio} | {verdict} |")?;
@@ -82,7 +85,7 @@ fn costs(tool: &str, case: Case, rounds: usize) -> anyhow::Result<[Vec<f64>; 2]>
     let mut costs = [Vec::new(), Vec::new()];
     for round in 0..ROUNDS_NEW + rounds {
         let (our, their) = (ours.cost(&our_pids)?, theirs.cost(&their_pids)?);
-        say(&format!("a replicated write: {our:.2} µs, redis {their:.2} µs"))?;
+        say(&format!("replicated write: ringhold {our:.2} µs, redis {their:.2} µs"))?;
         if round >= ROUNDS_NEW {
             costs[0].push(our);
             costs[1].push(their);
@@ -108,7 +111,7 @@ fn redis_pair() -> anyhow::Result<[Server; 2]> {
         let info = text_of("redis-cli", &["-p", &port, "info", "replication"]).ok()?;
         info.contains("state=online").then_some(())
     };
-    Clock::start().wait_for(Duration::from_secs(30), is_copied).context("redis copies")?;
+    Clock::start().wait_for(Duration::from_secs(30), is_copied).context("timed out waiting for the Redis replica to sync")?;
     Ok([primary, replica])
 }
 
@@ -119,12 +122,12 @@ fn key(number: usize) -> Vec<u8> {
 /// Returns the RESP port of each node and the keys for which it is the primary.
 fn owned_keys(cluster: &Cluster, keys: usize) -> anyhow::Result<Vec<(u16, Vec<Vec<u8>>)>> {
     let map = cluster.ask(0, "GET /v1/cluster", "")?;
-    let runs = map["slots"].as_array().context("a map has slots")?;
-    let nodes = map["nodes"].as_array().context("a map has nodes")?;
+    let runs = map["slots"].as_array().context("the cluster map has no slots")?;
+    let nodes = map["nodes"].as_array().context("the cluster map has no nodes")?;
     let mut owned = Vec::new();
     for node in nodes {
-        let address = node["resp"][0].as_str().context("a node serves RESP")?;
-        let port = address.rsplit(':').next().context("an address has a port")?.parse()?;
+        let address = node["resp"][0].as_str().context("a node has no RESP address")?;
+        let port = address.rsplit(':').next().context("a RESP address has no port")?.parse()?;
         let is_owned = |key: &Vec<u8>| {
             let slot = u64::from(Slot::of_key(key).number());
             let is_in = |run: &Value| {
@@ -165,7 +168,7 @@ impl<'k> Writers<'k> {
             }
             for (client, _) in &mut self.all {
                 for _ in 0..PIPELINE {
-                    ensure!(client.stored()?, "there is room");
+                    ensure!(client.stored()?, "a write was rejected");
                 }
             }
         }

@@ -67,20 +67,20 @@ pub(super) fn run() -> anyhow::Result<(String, Value)> {
     let mut shards = Shards::new(LIMIT, 1)?;
     let value = [b'v'; VALUE_LEN];
     for number in 0..ENTRIES {
-        ensure!(shards.put(&key(number), &value, Deadlines::NEVER, START), "there is room");
+        ensure!(shards.put(&key(number), &value, Deadlines::NEVER, START), "a write was rejected");
     }
     let before = held(&shards);
     let hard = START.after(TTL);
     for number in ENTRIES..2 * ENTRIES {
         let deadlines = Deadlines { hard: Some(hard), soft: None };
-        ensure!(shards.put(&key(number), &value, deadlines, START), "there is room");
+        ensure!(shards.put(&key(number), &value, deadlines, START), "a write was rejected");
     }
     let full = held(&shards);
     let mut played = play(&mut shards, hard, before + (full - before) / BACK_PART);
     played.latencies.sort_unstable();
     let tables: u64 = shards.all.iter().map(|shard| shard.space_stats(NS).table_bytes).sum();
     let used = [before, full, held(&shards), tables, shards.budget.used()];
-    say(&format!("expiry: back after {:?} ns, p99.9 {} ns", played.back_ns, played.latency(999)))?;
+    say(&format!("expiry: memory reclaimed after {:?} ns, p99.9 {} ns", played.back_ns, played.latency(999)))?;
     Ok((page(&played, shards.all.len(), used)?, figures(&played, used)))
 }
 
@@ -89,10 +89,13 @@ fn page(played: &Played, shards: usize, used: [u64; 5]) -> anyhow::Result<String
     let is_back = played.back_ns.is_some_and(|ns| ns <= BACK_MAX_NS);
     let is_within = played.most.is_within(EVACUATIONS_MAX, COPIED_MAX);
     let mut text = format!(
-        "## Expiry\n\n{ENTRIES} entries with a time to live of 10 s die in the same millisecond beside {ENTRIES} that live. One worker \
-         for all {} shards, in simulated time that passes by its processor time: `tick` for every shard each 100 ms, \
-         {TICK_ITEMS} items and {SHARDS_PER_TURN} shards at most before look-ups are answered, and again at once while work is left; {} look-ups a second of living entries come until memory is back, their latency counts from \
-         when they came.\n\n| | measured | must | |\n|---|--:|--:|---|\n",
+        "## Expiry\n\n{ENTRIES} entries with a TTL of 10 s expire in the same millisecond, while \
+         another {ENTRIES} stay. One worker serves all {} shards, on a simulated clock that \
+         advances by its CPU time. It calls `tick` on every shard every 100 ms, and again \
+         immediately while work remains. It serves lookups after at most {TICK_ITEMS} items or \
+         {SHARDS_PER_TURN} shards. Lookups of live entries arrive at {} per second until the \
+         memory is reclaimed, and their latency is measured from arrival.\n\n| | measured | \
+         target | |\n|---|--:|--:|---|\n",
         shards,
         1_000_000_000 / ARRIVAL_NS
     );
@@ -101,27 +104,28 @@ fn page(played: &Played, shards: usize, used: [u64; 5]) -> anyhow::Result<String
     let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
     writeln!(
         text,
-        "| memory is reusable (all but 1/{BACK_PART}) after, ms | {back} | {} | {} |",
+        "| time until all but 1/{BACK_PART} of the memory is reusable, ms | {back} | {} | {} |",
         ms(BACK_MAX_NS),
         verdict(is_back)
     )?;
     writeln!(
         text,
-        "| look-ups, p99.9, ms | {:.3} | {} | {} |",
+        "| lookup p99.9, ms | {:.3} | {} | {} |",
         ms(p999),
         ms(LATENCY_MAX_NS),
         verdict(p999 < LATENCY_MAX_NS)
     )?;
     writeln!(
         text,
-        "| look-ups, p50, p99, longest, ms | {:.4} {:.3} {:.3} | | |",
+        "| lookup p50, p99, maximum, ms | {:.4} {:.3} {:.3} | | |",
         ms(played.latency(500)),
         ms(played.latency(990)),
         ms(longest)
     )?;
     writeln!(
         text,
-        "| held by the namespace before, with all, in the end; of these tables; charged in the end, MiB | {:.1} {:.1} {:.1}; {:.1}; {:.1} | | |",
+        "| namespace memory before, at the peak, at the end; tables at the end; budget used at \
+         the end, MiB | {:.1} {:.1} {:.1}; {:.1}; {:.1} | | |",
         mib(used[0]),
         mib(used[1]),
         mib(used[2]),
@@ -130,7 +134,8 @@ fn page(played: &Played, shards: usize, used: [u64; 5]) -> anyhow::Result<String
     )?;
     writeln!(
         text,
-        "| ticks; processor time, ms; longest tick and longest time of ticks between look-ups, ms | {}; {:.1}; {:.3}, {:.3} | | |",
+        "| ticks; their CPU time, ms; longest tick, longest run of ticks between lookups, ms | \
+         {}; {:.1}; {:.3}, {:.3} | | |",
         played.ticks,
         ms(played.ticking_ns),
         ms(played.tick_max_ns),
@@ -138,7 +143,8 @@ fn page(played: &Played, shards: usize, used: [u64; 5]) -> anyhow::Result<String
     )?;
     writeln!(
         text,
-        "| most of one tick: segments, words moved, KiB copied | {} {} {:.1} | {EVACUATIONS_MAX} 32768 64 | {} |\n",
+        "| maximum per tick: segments, table entries moved, KiB copied | {} {} {:.1} | \
+         {EVACUATIONS_MAX} 32768 64 | {} |\n",
         played.most.evacuations,
         played.most.words,
         played.most.copied as f64 / 1024.0,
@@ -185,7 +191,7 @@ fn play(shards: &mut Shards, deadline: UnixTime, enough: u64) -> Played {
             let key = key(number);
             let at = shards.seed.key(&key);
             let is_hit = matches!(shards.of(at).lookup(NS, &key, at, now), Lookup::Hit(_));
-            assert!(is_hit, "what has no deadline stays");
+            assert!(is_hit, "an entry without a deadline must not expire");
             time += ns(thread_time().saturating_sub(begin));
             if played.back_ns.is_none() {
                 played.latencies.push(time - arrival);

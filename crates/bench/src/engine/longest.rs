@@ -188,14 +188,17 @@ fn report(operations: u64, mix: &Mix) -> anyhow::Result<(String, Value)> {
     let filled = charge_max.div_ceil(seg_len);
     let large_max = EVACUATIONS_MAX + filled + filled / 2;
     let mut text = format!(
-        "## Longest call\n\n{operations} operations, limit 1 GiB, {KEYS} keys (zipf {SKEW}), values of ETC's sizes drawn per write: \
-         {READS} % reads, {DELETES} % deletes, the others writes, of which {MORTAL} % with a time to live of up to an hour. The most that one call did, \
-         and its time: \
-         of the processor (with about a microsecond for drawing the operation), and of the wall, where others who use the processor count; a look-up does no such work, so that its \
-         longest is the machine's noise. {} writes refused.\n\n\
-         Must: {EVACUATIONS_MAX} segments, {WORDS_MAX} words, {} KiB copied; a large value has room made for it too ({large_max} segments at most here).\n\n\
-         | call | calls | segments evacuated | words moved | KiB copied | longest, µs of processor | longer than 1 ms | longest, µs of wall | must |\n\
-         |---|--:|--:|--:|--:|--:|--:|--:|---|\n",
+        "## Longest call\n\n{operations} operations on {KEYS} keys (Zipf {SKEW}) with a limit of \
+         1 GiB. Value sizes are drawn from the ETC distribution for each write. The mix is \
+         {READS} % reads and {DELETES} % deletes. The rest are writes, of which {MORTAL} % have a \
+         TTL of up to an hour. The table shows the maximum work and time of a single call. CPU \
+         time includes about a microsecond for drawing the operation, and wall time includes \
+         other processes on the same CPU. A lookup does no maintenance work, so its maximum shows \
+         the machine's noise. {} writes were rejected.\n\nTarget: at most {EVACUATIONS_MAX} \
+         segments, {WORDS_MAX} table entries and {} KiB copied. A large write must also free \
+         memory for its value (at most {large_max} segments here).\n\n| call | calls | segments \
+         evacuated | table entries moved | KiB copied | longest CPU time, µs | calls over 1 ms | \
+         longest wall time, µs | target |\n|---|--:|--:|--:|--:|--:|--:|--:|---|\n",
         mix.refused,
         COPIED_MAX / 1024
     );

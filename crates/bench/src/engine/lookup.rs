@@ -35,11 +35,13 @@ type Key = [u8; KEY_LEN];
 /// Measures both table sizes. Returns the report text and its figures.
 pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
-        "## Look-ups\n\nKeys of {KEY_LEN} B, values of {VALUE_LEN} B that are copied out, {LOOKUPS} uniform look-ups a round, \
-         hashing included; ns of processor time a look-up, medians of {rounds} rounds; ratios within a round (spread in brackets). \
-         *hashbrown*: a table of 8-byte words in each shard over segments with the same items.\n\n\
-         | entries | batch of {BATCH} | one by one | hashbrown | batch / one by one | must | one by one / hashbrown | must |\n\
-         |--:|--:|--:|--:|--:|---|--:|---|\n"
+        "## Lookups\n\n{KEY_LEN} B keys and {VALUE_LEN} B values, {LOOKUPS} uniform lookups per \
+         round. Each lookup includes hashing the key and copying the value out. Figures are ns of \
+         CPU time per lookup, as medians of {rounds} rounds. Ratios are computed within a round, \
+         with their range in parentheses. *hashbrown* is one table of 8-byte entries per shard, \
+         over segments with the same items.\n\n| entries | batch of {BATCH} | single | hashbrown \
+         | batch / single | target | single / hashbrown | target \
+         |\n|--:|--:|--:|--:|--:|---|--:|---|\n"
     );
     let mut figures = Vec::new();
     for entries in ENTRIES {
@@ -60,7 +62,8 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
             verdict(batched <= BATCHED_MAX),
             verdict(single <= SINGLE_MAX)
         )?;
-        say(&format!("look-ups, {entries} entries: {batched:.2}, {single:.2}"))?;
+        say(&format!("lookups, {entries} entries: batch / single {batched:.2}, single / hashbrown \
+             {single:.2}"))?;
         figures.push(json!({ "entries": entries, "batched_ns": of(0), "single_ns": of(1), "hashbrown_ns": of(2),
             "batched_ratio": batched, "single_ratio": single }));
     }
@@ -76,7 +79,7 @@ fn measure(entries: u32, rounds: usize) -> anyhow::Result<Vec<[f64; 3]>> {
     for number in 0..entries {
         value[..4].copy_from_slice(&number.to_le_bytes());
         let is_stored = shards.put(&key(number), &value, Deadlines::NEVER, START);
-        ensure!(is_stored, "there is room for everything");
+        ensure!(is_stored, "a write was rejected");
         words.insert(&shards, &key(number), &value);
     }
     let mut prng = Prng::new(3);
@@ -112,7 +115,7 @@ fn timed(
         bytes += out.len();
     }
     let elapsed = ns(thread_time().saturating_sub(before)) as f64;
-    ensure!(bytes == batches.len() * BATCH * VALUE_LEN, "every key is found");
+    ensure!(bytes == batches.len() * BATCH * VALUE_LEN, "a key is missing");
     Ok(elapsed / (batches.len() * BATCH) as f64)
 }
 

@@ -28,9 +28,11 @@ const SCAN_MAX_US: f64 = 100.0;
 /// Measures both cases. Returns the report text and its figures.
 pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
-        "## Scan of one slot\n\n{IN_SLOT} entries in the slot, the same in each case; µs of processor time for the whole slot, medians of \
-         {} scans: *cold* after {} MiB of other memory were written, *warm* directly after one another. *other slots*: of 100 others of about that size, once each.\n\n\
-         | entries in all | cold | warm | other slots | must |\n|--:|--:|--:|--:|---|\n",
+        "## Slot scan\n\nThe slot holds the same {IN_SLOT} entries in each case. Figures are µs \
+         of CPU time for the whole slot, as medians of {} scans. A *cold* scan follows {} MiB of \
+         writes to other memory, and a *warm* scan directly follows another scan. *other slots* \
+         is the median of one scan each of 100 other slots.\n\n| total entries | cold | warm | \
+         other slots | target |\n|--:|--:|--:|--:|---|\n",
         rounds * SCANS_PER_ROUND,
         CACHE_LEN >> 20
     );
@@ -46,7 +48,7 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
             cold.push(scanned(&shards, slot, Some(IN_SLOT))?);
             warm.push(scanned(&shards, slot, Some(IN_SLOT))?);
         }
-        ensure!(other.iter().step_by(64).all(|&byte| byte == other[0]), "it was written");
+        ensure!(other.iter().step_by(64).all(|&byte| byte == other[0]), "the cache-flushing buffer was not written");
         let others = (0..100).filter_map(|number| Slot::new(number * 160 + 1));
         let others = others.map(|slot| scanned(&shards, slot, None));
         let others = others.collect::<anyhow::Result<Vec<f64>>>()?;
@@ -59,7 +61,7 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
         );
         colds.push(cold);
     }
-    writeln!(text, "\nAmong many over among few, cold: {:.2}.\n", colds[1] / colds[0])?;
+    writeln!(text, "\nCold scan, large store / small store: {:.2}.\n", colds[1] / colds[0])?;
     Ok((text, json!(figures)))
 }
 
@@ -73,13 +75,13 @@ fn filled(entries: u32) -> anyhow::Result<Shards> {
     for number in 0..entries {
         if number % every == 0 && in_slot < IN_SLOT {
             let key = format!("{TAG}{in_slot:026}");
-            ensure!(shards.put(key.as_bytes(), &value, Deadlines::NEVER, START), "there is room");
+            ensure!(shards.put(key.as_bytes(), &value, Deadlines::NEVER, START), "a write was rejected");
             in_slot += 1;
         } else if Slot::of_key(&key(number)) != slot {
-            ensure!(shards.put(&key(number), &value, Deadlines::NEVER, START), "there is room");
+            ensure!(shards.put(&key(number), &value, Deadlines::NEVER, START), "a write was rejected");
         }
     }
-    ensure!(in_slot == IN_SLOT, "all of the slot's entries are written");
+    ensure!(in_slot == IN_SLOT, "too few entries were written to the slot");
     Ok(shards)
 }
 
@@ -93,7 +95,7 @@ fn scanned(shards: &Shards, slot: Slot, expected: Option<u32>) -> anyhow::Result
         bytes += entry.key().len() + entry.value().len();
     });
     let time = ns(thread_time().saturating_sub(begin)) as f64 / 1000.0;
-    ensure!(rest.is_none() && bytes == count as usize * (32 + VALUE_LEN), "all was seen");
-    ensure!(expected.is_none_or(|expected| count == expected), "{count} entries in the slot");
+    ensure!(rest.is_none() && bytes == count as usize * (32 + VALUE_LEN), "the scan was incomplete");
+    ensure!(expected.is_none_or(|expected| count == expected), "the scan found an unexpected number of entries: {count}");
     Ok(time)
 }

@@ -266,7 +266,7 @@ mod tests {
         let lru = hits(&mut Lru::new(bytes, 10_000), all());
         for judge in [Judge::Paper, Judge::Credits] {
             let s3 = hits(&mut S3Fifo::new(judge, bytes, 10_000), all());
-            assert!(s3 > lru + 1000, "{s3} against {lru}");
+            assert!(s3 > lru + 1000, "S3-FIFO has {s3} hits, LRU {lru}");
         }
     }
 

@@ -36,13 +36,13 @@ pub(super) struct Requests {
 /// Store", SIGMETRICS 2012, table 5).
 pub(crate) fn value_len(key: u32) -> u64 {
     let drawn = Prng::new(u64::from(key) ^ 0x51E5).below(1 << 53);
-    #[expect(clippy::cast_precision_loss, reason = "53 bits fit")]
+    #[expect(clippy::cast_precision_loss, reason = "53 bits fit in an f64")]
     let uniform = drawn as f64 / (1u64 << 53) as f64;
     let len = 214.476 * ((1.0 - uniform).powf(-0.348_238) - 1.0) / 0.348_238;
     #[expect(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
-        reason = "it is within 0 and the longest value"
+        reason = "the value is between 0 and VALUE_LEN_CUT"
     )]
     let len = len.min(VALUE_LEN_CUT as f64) as u64;
     len.max(1)
@@ -77,7 +77,7 @@ impl Requests {
         let mut paths = files.map(|file| Ok(file?.path())).collect::<anyhow::Result<Vec<_>>>()?;
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "xz"));
         paths.sort();
-        ensure!(!paths.is_empty(), "no trace in {}", folder.display());
+        ensure!(!paths.is_empty(), "no .xz trace in {}", folder.display());
         paths.iter().map(|path| Self::read(path)).collect()
     }
 
@@ -177,7 +177,7 @@ impl Zipf {
     /// Draws a number.
     pub(crate) fn draw(&self, prng: &mut Prng) -> u32 {
         let most = self.sums.last().copied().unwrap_or(0.0);
-        #[expect(clippy::cast_precision_loss, reason = "53 bits fit")]
+        #[expect(clippy::cast_precision_loss, reason = "53 bits fit in an f64")]
         let drawn = prng.below(1 << 53) as f64 / (1u64 << 53) as f64 * most;
         let rank = self.sums.partition_point(|&sum| sum < drawn);
         self.numbers[rank.min(self.numbers.len() - 1)]

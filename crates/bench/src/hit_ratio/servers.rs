@@ -73,14 +73,15 @@ impl Plan {
                 ["--of", "whole"] => of = Of::Whole,
                 ["--of", "growth"] => of = Of::Growth,
                 _ => bail!(
-                    "bench hit-ratio servers knows --traces FOLDER, --budget-mib N and --of whole|growth"
+                    "usage: bench hit-ratio servers --traces FOLDER [--budget-mib N]... [--of \
+                     whole|growth]"
                 ),
             }
         }
         if budgets_mib.is_empty() {
             budgets_mib = vec![16, 64];
         }
-        let folder = folder.context("--traces FOLDER: where the traces are")?;
+        let folder = folder.context("--traces FOLDER is required")?;
         Ok(Self { folder, budgets_mib, of })
     }
 }
@@ -125,7 +126,7 @@ pub(crate) fn run(root: &Path, plan: &Plan) -> anyhow::Result<()> {
             side_by_side(|_, program| calibrate(program, &tool, (budget, plan.of), &load))?;
         for (program, limit) in PROGRAMS.iter().zip(&limits) {
             let (name, limit, rss) = (program.name(), limit.limit / 1024, limit.rss / 1024);
-            say(&format!("{mib} MiB: {name} is given {limit} KiB and has {rss} KiB"))?;
+            say(&format!("{mib} MiB: {name} has a limit of {limit} KiB and {rss} KiB resident"))?;
         }
         let mut rows = Vec::new();
         for source in &sources {
@@ -202,7 +203,7 @@ fn calibrate(
         }
         tried.limit = next;
     }
-    best.context("at least one limit was tried")
+    best.context("calibration tried no limit")
 }
 
 /// Returns whether `rss` is a better match for `target` than `than`. Reaching the target takes
@@ -236,7 +237,7 @@ fn replayed(program: Program, tool: &str, given: Limit, replay: &Replay) -> anyh
         }
         for (idx, &key) in replay.keys.iter().enumerate().skip(at).take(len) {
             let found = client.got()?.map(<[u8]>::len);
-            ensure!(found.is_none_or(|len| len == stored_len(key)), "key {key} has a wrong value");
+            ensure!(found.is_none_or(|len| len == stored_len(key)), "key {key} has a value of the wrong length");
             if found.is_none() {
                 missing.push(key);
             }
@@ -275,12 +276,15 @@ fn introduction(of: Of) -> String {
         Of::Growth => "The budget is the resident memory beyond that of the empty process",
     };
     format!(
-        "{memory}, reached by setting each server's own limit (calibrated with zipf 0.8 and the same sizes). One thread each; \
-         `maxmemory-samples 5`. Traces are replayed with read-through against fresh processes, all servers at a time; hits in per \
-         cent of the requests after the first quarter, in brackets of the bytes; sizes are Facebook's ETC (mean 329 B), drawn once \
-         per key; *copies*: how often a trace is repeated with shifted keys so that its keys take three times the budget. *RSS*: the \
-         processes' memory after the trace, in the order of the servers.\n\n\
-         Must: the mean is above each peer's; on no trace more than {BELOW_MAX} points below one.\n\n"
+        "{memory}. Each server's own limit is calibrated to reach it, using Zipf 0.8 and the same \
+         value sizes. Each server runs one thread, and Redis uses `maxmemory-samples 5`. Traces \
+         are replayed read-through against fresh processes, on all servers in parallel. Figures \
+         are hit ratios in percent, excluding the first quarter of the requests, with byte hit \
+         ratios in parentheses. Value sizes follow Facebook's ETC distribution (mean 329 B) and \
+         are drawn once per key. *copies* is the number of times that a trace is repeated with \
+         shifted keys to make its data three times the budget. *RSS* is each server's resident \
+         memory after the trace, in column order.\n\nTarget: Ringhold's mean exceeds that of \
+         every other server, and it trails none by more than {BELOW_MAX} points on any trace.\n\n"
     )
 }
 
@@ -333,7 +337,8 @@ fn section(mib: u64, limits: &[Limit], rows: &[Row]) -> anyhow::Result<String> {
         write!(text, " **{:+.2}** |", against(rows, peer).0)?;
     }
     text.push_str(
-        " |\n\n| against | mean, points | must | least, points | must |\n|---|--:|---|--:|---|\n",
+        " |\n\n| compared with | mean, points | target | minimum, points | target \
+         |\n|---|--:|---|--:|---|\n",
     );
     for (peer, program) in PROGRAMS.iter().enumerate().skip(1) {
         let (mean, least) = against(rows, peer);

@@ -180,6 +180,6 @@ mod tests {
         }
         let hits = (0..200).filter(|&key| cache.get(key)).count();
         assert!(hits > 180, "{hits}");
-        assert!(cache.bytes.iter().sum::<u64>() <= bytes, "the budget holds");
+        assert!(cache.bytes.iter().sum::<u64>() <= bytes, "the cache stays within its budget");
     }
 }

@@ -47,12 +47,12 @@ impl Callers {
             let mut command = Command::new(std::env::current_exe()?);
             command.args(["callers", &origin]).args(nodes);
             let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-            let told = process.stdout.take().context("it is piped")?;
+            let told = process.stdout.take().context("the child's stdout is not piped")?;
             Ok((process, BufReader::new(told)))
         };
         let processes = (0..PROCESSES).map(start).collect::<anyhow::Result<_>>()?;
         let mut callers = Self { processes, made };
-        ensure!(callers.hear()? == 0, "all are connected");
+        ensure!(callers.hear()? == 0, "a caller process failed to connect");
         Ok(callers)
     }
 
@@ -64,13 +64,13 @@ impl Callers {
     ) -> anyhow::Result<Missed> {
         self.made.store(0, Ordering::Relaxed);
         for (process, _) in &mut self.processes {
-            writeln!(process.stdin.as_mut().context("it is piped")?, "{key}")?;
+            writeln!(process.stdin.as_mut().context("the child's stdin is not piped")?, "{key}")?;
         }
         let is_asked = (0..POLLS).any(|_| {
             wait(POLL);
             self.made.load(Ordering::Relaxed) > 0
         });
-        ensure!(is_asked, "nobody makes the value of {key}");
+        ensure!(is_asked, "timed out waiting for a load of {key}");
         wait(MAKING / 2);
         meanwhile()?;
         let without = self.hear()?;
@@ -83,7 +83,7 @@ impl Callers {
         for (_, told) in &mut self.processes {
             let mut line = String::new();
             told.read_line(&mut line)?;
-            sum += line.trim().parse::<usize>().context("a process of callers has ended")?;
+            sum += line.trim().parse::<usize>().context("a caller process exited unexpectedly")?;
         }
         Ok(sum)
     }
@@ -121,7 +121,7 @@ fn serve(made: Arc<AtomicUsize>) -> anyhow::Result<SocketAddr> {
 /// For each key read from stdin, makes all callers request it and prints the number that got no
 /// value.
 pub(crate) fn call(words: &[&str]) -> anyhow::Result<()> {
-    let [origin, nodes @ ..] = words else { anyhow::bail!("`bench library` starts this") };
+    let [origin, nodes @ ..] = words else { anyhow::bail!("`callers` is an internal command of `bench library`") };
     let origin: SocketAddr = origin.parse()?;
     let (sender, mut keys) = mpsc::unbounded_channel();
     Builder::new().spawn(move || {

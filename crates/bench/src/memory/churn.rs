@@ -47,11 +47,12 @@ impl Churn {
 /// Measures both memory limits. Returns the report text and its figures.
 pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
     let mut text = format!(
-        "## Churn\n\n{WRITERS} connections write {TIMES} × the memory in values of 1 B to 8 MiB (log-uniform) under {KEYS} keys and \
-         read with one request in {READ_EVERY}, while {IDLE_CONNECTIONS} connections are idle. Resident memory in MiB; the peak is \
-         the kernel's (`VmHWM`), the greatest of {RUNS} runs. Must: at most 1.03 × `--memory` + 64 MiB.\n\n\
-         | `--memory`, MiB | with idle connections only | in the end | peak | bound | writes | refused | must |\n\
-         |--:|--:|--:|--:|--:|--:|--:|---|\n"
+        "## Churn\n\n{WRITERS} connections write {TIMES} × the memory limit in values of 1 B to 8 \
+         MiB (log-uniform) over {KEYS} keys. One request in {READ_EVERY} is a read, and \
+         {IDLE_CONNECTIONS} further connections are idle. Figures are resident memory in MiB. The \
+         peak is the highest `VmHWM` of {RUNS} runs. Target: at most 1.03 × `--memory` + 64 \
+         MiB.\n\n| `--memory`, MiB | idle connections only | final | peak | bound | writes | \
+         rejected | target |\n|--:|--:|--:|--:|--:|--:|--:|---|\n"
     );
     let mut figures = Vec::new();
     for memory_mib in MEMORY_MIB {
@@ -59,7 +60,7 @@ pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
             (0..RUNS).map(|_| churned(tool, memory_mib)).collect::<anyhow::Result<Vec<_>>>()?;
         let peaks: Vec<u64> = runs.iter().map(|churn| churn.peak_kib).collect();
         let worst = runs.into_iter().max_by_key(|churn| churn.peak_kib);
-        let churn = worst.context("there is a run")?;
+        let churn = worst.context("no run completed")?;
         let is_met = churn.peak_kib <= churn.bound_kib();
         let mib = |kib: u64| kib as f64 / 1024.0;
         writeln!(
@@ -101,7 +102,7 @@ fn churned(tool: &str, memory_mib: u64) -> anyhow::Result<Churn> {
             (0..WRITERS).map(|seed| scope.spawn(move || written(port, seed, share))).collect();
         for thread in threads {
             let (one_writes, one_refused) =
-                thread.join().map_err(|_| anyhow!("a writer panicked"))??;
+                thread.join().map_err(|_| anyhow!("a writer thread panicked"))??;
             writes += one_writes;
             refused += one_refused;
         }
@@ -127,7 +128,7 @@ fn written(port: u16, seed: u64, share: u64) -> anyhow::Result<(u64, u64)> {
             client.get(key.as_bytes());
             client.flush()?;
             let is_right = client.got()?.is_none_or(|found| found.iter().all(|&byte| byte == b'v'));
-            ensure!(is_right, "{key} has a value that nobody wrote");
+            ensure!(is_right, "{key} has a value that was never written");
             continue;
         }
         let len = lens(prng.below(1 << 53) as f64 / (1u64 << 53) as f64);
@@ -139,13 +140,13 @@ fn written(port: u16, seed: u64, share: u64) -> anyhow::Result<(u64, u64)> {
         } else {
             refused += 1;
         }
-        ensure!(refused < 1000 || refused < writes / 2, "most writes are refused");
+        ensure!(refused < 1000 || refused < writes / 2, "the server rejected most writes");
     }
     Ok((writes, refused))
 }
 
 /// Maps `uniform` in `0..=1` to a log-uniform value length.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "1 to the longest")]
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "clamped to 1..=VALUE_LEN_MAX")]
 fn lens(uniform: f64) -> usize {
     (uniform * VALUE_LEN_MAX.ln()).exp().clamp(1.0, VALUE_LEN_MAX) as usize
 }

@@ -35,10 +35,10 @@ pub(super) fn run(tool: &str) -> anyhow::Result<(String, Value)> {
     let (ready, rss) = (median(&ready_ms), median(&rss_mib));
     say(&format!("start: {ready:.1} ms, {rss:.1} MiB"))?;
     let text = format!(
-        "## A fresh process\n\nMedians of {STARTS} starts without settings but ports.\n\n\
-         | | measured | bound | must |\n|---|--:|--:|---|\n\
-         | exec until the first PING is answered, ms | {ready:.1} | {READY_MAX_MS} | {} |\n\
-         | resident memory, MiB | {rss:.1} | {RSS_MAX_MIB} | {} |\n",
+        "## Startup\n\nMedians of {STARTS} starts with default settings, except for the \
+         ports.\n\n| | measured | bound | target |\n|---|--:|--:|---|\n| time from exec to the \
+         first PING reply, ms | {ready:.1} | {READY_MAX_MS} | {} |\n| resident memory, MiB | \
+         {rss:.1} | {RSS_MAX_MIB} | {} |\n",
         verdict(ready < READY_MAX_MS),
         verdict(rss < RSS_MAX_MIB)
     );
@@ -50,7 +50,7 @@ fn first_client(server: &Server, until: std::time::Instant) -> anyhow::Result<Cl
         match Client::open(server.port, Protocol::Resp) {
             Ok(client) => return Ok(client),
             Err(error) => {
-                ensure!(clock::now() < until, error.context("it does not start"));
+                ensure!(clock::now() < until, error.context("timed out waiting for the server to start"));
                 clock::wait(Duration::from_micros(200));
             }
         }
