@@ -9,14 +9,14 @@ pub struct Clock(Instant);
 impl Clock {
     /// Starts a clock at zero.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "real processes live in real time")]
+    #[expect(clippy::disallowed_methods, reason = "tests of real processes need real time")]
     pub fn start() -> Self {
         Self(Instant::now())
     }
 
     /// Returns the time since the clock started.
     #[must_use]
-    #[expect(clippy::disallowed_methods, reason = "real processes live in real time")]
+    #[expect(clippy::disallowed_methods, reason = "tests of real processes need real time")]
     pub fn now(self) -> Duration {
         self.0.elapsed()
     }

@@ -124,7 +124,7 @@ impl Cluster {
         let any = SocketAddr::from((peer.ip(), 0)).to_string();
         let secret = self.folder.join("secret");
         let memory =
-            self.memory.get(number).or_else(|| self.memory.last()).context("some memory")?;
+            self.memory.get(number).or_else(|| self.memory.last()).context("no memory size given")?;
         command
             .args(["serve", "--node", &format!("n{number}"), "--peer", &peer.to_string()])
             .args(["--http", &doors.http.to_string(), "--resp", &doors.resp.to_string()])
@@ -149,7 +149,7 @@ impl Cluster {
         let Some((doors, peer)) = serves.flatten() else {
             drop(process.kill());
             drop(process.wait());
-            return Err(anyhow!("n{number} does not start: {}", said()));
+            return Err(anyhow!("n{number} failed to start: {}", said()));
         };
         Ok(Node { process, doors, peer })
     }
@@ -172,7 +172,7 @@ impl Cluster {
     ///
     /// Fails if the cluster was started without one.
     pub fn network(&self) -> anyhow::Result<&Network> {
-        self.network.as_ref().context("links are cut between hosts only")
+        self.network.as_ref().context("cutting links requires a virtual network")
     }
 
     /// Sends a signal to a node's process.
@@ -182,7 +182,7 @@ impl Cluster {
     /// Fails if the process has exited.
     pub fn signal(&self, number: usize, signal: Signal) -> anyhow::Result<()> {
         let pid = i32::try_from(self.nodes[number].process.id())?;
-        Ok(kill_process(Pid::from_raw(pid).context("a process")?, signal)?)
+        Ok(kill_process(Pid::from_raw(pid).context("invalid process id")?, signal)?)
     }
 
     /// Restarts an exited node at its previous addresses, retrying until it joins and serves.
@@ -198,7 +198,7 @@ impl Cluster {
         let started = self.clock.wait_for(HEAL_MAX, || {
             self.launch(number, peer, doors, &[]).map_err(|error| last = Some(error)).ok()
         });
-        self.nodes[number] = started.ok_or_else(|| last.unwrap_or_else(|| anyhow!("no try")))?;
+        self.nodes[number] = started.ok_or_else(|| last.unwrap_or_else(|| anyhow!("restart was never attempted")))?;
         Ok(())
     }
 
@@ -241,7 +241,7 @@ impl Cluster {
             (is_same && is_decided && last.iter().all(|cluster| self.is_whole(cluster)))
                 .then_some(())
         });
-        whole.ok_or_else(|| anyhow!("the cluster does not heal: {last:#?}"))
+        whole.ok_or_else(|| anyhow!("timed out waiting for a healthy cluster: {last:#?}"))
     }
 
     /// Returns whether the voter set has the expected size and every voter reports it.
@@ -290,7 +290,7 @@ impl Cluster {
     pub fn await_end(&mut self, number: usize) -> anyhow::Result<()> {
         let process = &mut self.nodes[number].process;
         let ended = self.clock.wait_for(HEAL_MAX, || process.try_wait().ok().flatten());
-        ended.with_context(|| format!("n{number} does not end"))?;
+        ended.with_context(|| format!("timed out waiting for n{number} to exit"))?;
         self.nodes.truncate(number);
         Ok(())
     }
@@ -301,7 +301,7 @@ impl Cluster {
     ///
     /// Fails if the node does not respond.
     pub fn map_idx(&self) -> anyhow::Result<u64> {
-        self.get(0, "/v1/cluster?slots=false")?["index"].as_u64().context("a map has an index")
+        self.get(0, "/v1/cluster?slots=false")?["index"].as_u64().context("response has no map index")
     }
 
     /// Returns the number of slots in all events of kind `what` since map index `idx`.
@@ -327,14 +327,14 @@ impl Cluster {
                 Some(("event", name)) => name.clone_into(&mut event),
                 Some(("data", data)) if event == what => {
                     let data: Value = serde_json::from_str(data)?;
-                    slots += data["slots"].as_u64().context("a number of slots")?;
+                    slots += data["slots"].as_u64().context("event has no slot count")?;
                 }
-                Some(("data", _)) => ensure!(event != "missed", "too many events"),
+                Some(("data", _)) => ensure!(event != "missed", "the node dropped events"),
                 Some(("id", idx)) if idx.parse::<u64>()? >= last => return Ok(slots),
                 _ => {}
             }
         }
-        Err(anyhow!("the events end"))
+        Err(anyhow!("event stream ended early"))
     }
 
     /// Runs a `ringhold` subcommand against the first node and returns its standard output.
@@ -373,8 +373,8 @@ impl Cluster {
         let mut answer = String::new();
         stream.read_to_string(&mut answer).with_context(|| format!("n{number} {line}"))?;
         ensure!(answer.starts_with("HTTP/1.1 20"), "{line}: {answer}");
-        let (_, body) = answer.split_once("\r\n\r\n").context("an answer has a body")?;
-        serde_json::from_str(body).context("the body is JSON")
+        let (_, body) = answer.split_once("\r\n\r\n").context("response has no body")?;
+        serde_json::from_str(body).context("response body is not JSON")
     }
 }
 

@@ -111,14 +111,14 @@ impl Register {
         lasting.sort_unstable_by_key(|zone| zone.end);
         for pair in lasting.windows(2) {
             if pair[1].end < pair[0].start {
-                return Err(self.anomaly("two values at the same time", [pair[0], pair[1]]));
+                return Err(self.anomaly("the key held two values at the same time", [pair[0], pair[1]]));
             }
         }
         for zone in brief {
             let next = lasting.partition_point(|other| other.end < zone.start);
             let around = next.checked_sub(1).map(|idx| lasting[idx]);
             if let Some(other) = around.filter(|other| zone.end < other.start) {
-                return Err(self.anomaly("a value while another one was there", [other, zone]));
+                return Err(self.anomaly("a value was observed while the key held another value", [other, zone]));
             }
         }
         Ok(())
@@ -147,12 +147,12 @@ fn zone(operations: &[Operation]) -> Result<Option<Zone>, Anomaly> {
     let anomaly = |what| Anomaly { what, operations: operations.to_vec() };
     let first = operations[0];
     if first.kind == Kind::Read {
-        return Err(anomaly("a value that is gone, or that nobody has written"));
+        return Err(anomaly("read of an overwritten or never-written value"));
     }
     let end = operations.iter().map(Operation::end).fold(Duration::MAX, Duration::min);
     let start = operations.iter().map(|it| it.start).fold(Duration::ZERO, Duration::max);
     if end < first.start {
-        return Err(anomaly("a value that was written later"));
+        return Err(anomaly("read of a value before it was written"));
     }
     let is_unseen = operations.len() == 1 && first.end.is_none();
     Ok((!is_unseen).then_some(Zone { value: first.value, end, start }))

@@ -92,7 +92,7 @@ impl Load<'_> {
             let given = act(&board);
             board.is_over.store(true, Ordering::Relaxed);
             let join = |client: ScopedJoinHandle<'_, anyhow::Result<Log>>| {
-                client.join().map_err(|_| anyhow!("a client fails"))?
+                client.join().map_err(|_| anyhow!("a client thread panicked"))?
             };
             let logs = clients?.into_iter().map(join).collect::<anyhow::Result<Vec<Log>>>()?;
             Ok((given, logs))
@@ -173,7 +173,7 @@ impl Client<'_> {
                 return Ok(());
             }
             (Ok(Answer::InDoubt) | Err(_), Request::Set(value)) => (Kind::Write, value, None),
-            (Ok(Answer::Strange(text)), _) => bail!("{request:?} is answered {text}"),
+            (Ok(Answer::Strange(text)), _) => bail!("unexpected reply to {request:?}: {text}"),
         };
         self.log.operations.push(Operation { kind, value, start, end });
         Ok(())

@@ -109,7 +109,7 @@ impl Trial {
         let plan_of = |cluster: &Cluster| -> anyhow::Result<(u64, u64)> {
             let text = cluster.command(&["rebalance", "--dry-run", "--json"])?;
             let plan: Value = serde_json::from_str(&text)?;
-            plan["index"].as_u64().zip(plan["slots"].as_u64()).context("a plan")
+            plan["index"].as_u64().zip(plan["slots"].as_u64()).context("invalid rebalance plan")
         };
         let (outcome, (idx, planned)) = self.while_clients_work(|cluster, _| {
             let weight = format!("{{\"weight\":{weight}}}");
@@ -213,7 +213,7 @@ fn batch(cluster: &Cluster, operation: &dyn Fn(String) -> Value) -> anyhow::Resu
 /// Fails if the operation is rejected, fails, or takes more than five minutes.
 pub fn operate(cluster: &Cluster, clock: Clock, line: &str, body: &str) -> anyhow::Result<()> {
     let mut operation = cluster.ask(0, line, body)?;
-    let id = operation["id"].as_str().context("an operation")?.to_owned();
+    let id = operation["id"].as_str().context("response has no operation id")?.to_owned();
     let state = clock.wait_for(OPERATION_MAX, || {
         clock.wait(ASK_PERIOD);
         operation = cluster.ask(0, &format!("GET /v1/cluster/operations/{id}"), "").ok()?;

@@ -163,7 +163,7 @@ impl Trial {
                     let end = Some(self.clock.now());
                     reads.push((key, Operation { kind: Kind::Read, value, start, end }));
                 }
-                Ok(Answer::Strange(answer)) => bail!("{} is read: {answer}", name_of(key)),
+                Ok(Answer::Strange(answer)) => bail!("unexpected reply to a read of {}: {answer}", name_of(key)),
                 Ok(Answer::NotDone | Answer::InDoubt) | Err(_) => {}
             }
         }
@@ -202,7 +202,7 @@ impl Trial {
             let Ok(Answer::Done(value)) = connection.receive(Request::Get) else { return None };
             Some(Operation { kind: Kind::Read, value, start, end: Some(self.clock.now()) })
         });
-        read.with_context(|| format!("{} cannot be read", name_of(key)))
+        read.with_context(|| format!("timed out reading {}", name_of(key)))
     }
 }
 
@@ -228,7 +228,7 @@ fn disturb(
         let is_written = || board.unwritten_since(struck).is_none().then_some(());
         if clock.wait_for(STALL_MAX, is_written).is_none() {
             let key = board.unwritten_since(struck).map(name_of).unwrap_or_default();
-            bail!("{key} was not written for {STALL_MAX:?}");
+            bail!("{key} was unwritable for {STALL_MAX:?}");
         }
         clock.wait(AFTER);
     }

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use ringhold::settings::ByteCount;
+use ringhold_types::size::ByteSize;
 use serde_json::{Map, Value, json};
 
 use crate::Exit;
@@ -11,8 +12,20 @@ use crate::client::{ClientArgs, Effect, encoded, print_answer};
 const PATH: &str = "/v1/cluster/balancer";
 
 /// Help text for `balancer set`: each setting with its default.
-const SETTINGS: &str = "Settings: threshold=1.1 and goal=1.03 (times a node's share), hold_s=5, settle_s=10, cooldown_s=60, copies=256, \
-    bytes_per_s=16MiB, busy=0.05 (of a processor), cpu=1, bytes=0, operations=0 (how much each counts), spread_from=1000 (reads a second), loan_ms=20";
+const SETTINGS: &str = "Settings to change, shown here with their defaults:
+  threshold=1.1      start when a node carries this multiple of its share
+  goal=1.03          stop when no node carries more than this multiple
+  hold_s=5           seconds for which the threshold must be exceeded
+  settle_s=10        seconds to measure after a move
+  cooldown_s=60      seconds before a moved slot may move again
+  copies=256         maximum number of slots migrated at a time
+  bytes_per_s=16MiB  maximum data migrated per second
+  busy=0.05          ignore load while no node uses this fraction of a CPU
+  cpu=1              weight of CPU time in the load
+  bytes=0            weight of bytes in the load
+  operations=0       weight of operations in the load
+  spread_from=1000   reads per second that make a key hot; 0 disables leases
+  loan_ms=20         duration of a hot-key lease in milliseconds";
 
 /// The flags of `balancer`.
 #[derive(Args, Clone, Debug)]
@@ -86,13 +99,17 @@ fn text(value: &Value) -> &str {
 
 fn settings_text(settings: &Value) -> String {
     let lines = settings.as_object().into_iter().flatten();
-    lines.map(|(name, value)| format!("{name:<14}{value}\n")).collect()
+    let line = |(name, value): (&String, &Value)| match value.as_u64() {
+        Some(len) if name == "bytes_per_s" => format!("{name:<14}{}\n", ByteSize(len)),
+        _ => format!("{name:<14}{value}\n"),
+    };
+    lines.map(line).collect()
 }
 
 fn log_text(log: &Value) -> String {
     let decisions = log["decisions"].as_array().map_or(&[][..], Vec::as_slice);
     if decisions.is_empty() {
-        return "nothing was decided yet\n".to_owned();
+        return "no decisions yet\n".to_owned();
     }
     decisions.iter().map(|it| format!("{}: {}\n", it["number"], text(&it["text"]))).collect()
 }
@@ -122,7 +139,7 @@ fn plan_text(plan: &Value) -> String {
 
 /// Parses a `NAME=VALUE` argument into a JSON field.
 fn setting(text: &str) -> Result<(String, Value), String> {
-    let (name, value) = text.split_once('=').ok_or("say NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     let value = match name {
         "threshold" | "goal" | "busy" => value.parse::<f64>().ok().map(Value::from),
         "hold_s" | "settle_s" | "cooldown_s" | "copies" | "spread_from" | "loan_ms" => {
@@ -131,9 +148,10 @@ fn setting(text: &str) -> Result<(String, Value), String> {
         "cpu" | "bytes" | "operations" => value.parse::<u8>().ok().map(Value::from),
         "bytes_per_s" => value.parse().ok().map(|ByteCount(bytes)| bytes.into()),
         _ => {
-            return Err("the settings are threshold, goal, hold_s, settle_s, cooldown_s, copies, bytes_per_s, busy, cpu, bytes, operations, spread_from and loan_ms"
+            return Err("unknown setting: expected threshold, goal, hold_s, settle_s, cooldown_s, copies, \
+                 bytes_per_s, busy, cpu, bytes, operations, spread_from or loan_ms"
                 .to_owned());
         }
     };
-    value.map(|value| (name.to_owned(), value)).ok_or_else(|| format!("{text} has no value"))
+    value.map(|value| (name.to_owned(), value)).ok_or_else(|| format!("invalid value in {text}"))
 }

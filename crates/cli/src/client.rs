@@ -104,7 +104,7 @@ impl Client {
             None => None,
             Some(path) => {
                 let text = std::fs::read_to_string(path)
-                    .with_context(|| format!("the password file {}", path.display()))?;
+                    .with_context(|| format!("cannot read the password file {}", path.display()))?;
                 Some(text.lines().next().unwrap_or_default().trim().to_owned())
             }
         };
@@ -112,10 +112,10 @@ impl Client {
         let address = match endpoint.split_once("://") {
             None => endpoint,
             Some(("http", address)) => address,
-            Some((scheme, _)) => bail!("{scheme} is not spoken: give http://HOST:PORT"),
+            Some((scheme, _)) => bail!("unsupported scheme {scheme}: use http://HOST:PORT"),
         };
         let is_plain = address.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'@');
-        ensure!(is_plain, "{endpoint} is no address: give http://HOST:PORT");
+        ensure!(is_plain, "invalid endpoint {endpoint}: use http://HOST:PORT");
         let (host, prefix) = address.split_at(address.find('/').unwrap_or(address.len()));
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let authority = if has_port { host.to_owned() } else { format!("{host}:80") };
@@ -199,13 +199,14 @@ impl Client {
             Ok(answer) => Ok(Ok(answer)),
             Err(Failure::Unanswered(error)) if effect == Effect::Write => {
                 say(&format!(
-                    "error: {} did not answer ({error:#}): the outcome is unknown",
+                    "error: no response from {} ({error:#}): the write may or may not have been \
+                     applied",
                     self.authority
                 ));
                 Ok(Err(Exit::Unknown))
             }
             Err(Failure::NotSent(error) | Failure::Unanswered(error)) => {
-                Err(error.context(format!("{} cannot be asked", self.authority)))
+                Err(error.context(format!("request to {} failed", self.authority)))
             }
         }
     }
@@ -283,7 +284,7 @@ fn receive(stream: &mut TcpStream) -> anyhow::Result<(Answer, bool)> {
             bytes.drain(..len);
         }
         let read = read(stream, &mut bytes)?;
-        ensure!(read > 0, "the connection was closed");
+        ensure!(read > 0, "connection closed before a response arrived");
     }
 }
 
@@ -296,14 +297,14 @@ fn receive_body(
 ) -> anyhow::Result<(Vec<u8>, bool)> {
     let (mut decoder, mut body) = (Body::new(framing), Vec::new());
     if let Framing::Length(len) = framing {
-        ensure!(len <= BODY_LEN_MAX, "a body of {len} bytes, at most {BODY_LEN_MAX}");
+        ensure!(len <= BODY_LEN_MAX, "response body of {len} bytes exceeds the limit of {BODY_LEN_MAX}");
         body.reserve_exact(len);
     }
     loop {
         let mut at = 0;
         loop {
             let piece = decoder.decode(&rest[at..])?;
-            ensure!(body.len() + piece.content.len() <= BODY_LEN_MAX, "the body does not end");
+            ensure!(body.len() + piece.content.len() <= BODY_LEN_MAX, "response body is too large");
             body.extend_from_slice(piece.content);
             at += piece.used;
             if piece.is_last {
@@ -315,7 +316,7 @@ fn receive_body(
         }
         rest.drain(..at);
         if read(stream, &mut rest)? == 0 {
-            ensure!(decoder.may_close(), "the answer broke off");
+            ensure!(decoder.may_close(), "connection closed in the middle of the response");
             return Ok((body, false));
         }
     }
@@ -333,7 +334,7 @@ fn read(stream: &mut TcpStream, bytes: &mut Vec<u8>) -> anyhow::Result<usize> {
             }
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => {
-                bail!("nothing came for {} s", TIMEOUT.as_secs());
+                bail!("timed out after {} s", TIMEOUT.as_secs());
             }
             Err(error) => return Err(error.into()),
         }
@@ -358,7 +359,7 @@ pub(crate) fn print_answer(
     if args.json || bytes.is_empty() {
         out.write_all(&bytes).context(crate::STDOUT)?;
     } else {
-        let answered: Value = serde_json::from_slice(&bytes).context("the answer")?;
+        let answered: Value = serde_json::from_slice(&bytes).context("invalid JSON response")?;
         out.write_all(text(&answered).as_bytes()).context(crate::STDOUT)?;
     }
     Ok(Exit::Done)
@@ -369,7 +370,7 @@ fn refused(answer: &Answer) -> Exit {
     let problem = answer.problem();
     let word = |field: &str| problem[field].as_str().unwrap_or_default();
     match (word("title"), word("detail")) {
-        ("", "") => say(&format!("error: status {}", answer.status)),
+        ("", "") => say(&format!("error: HTTP status {}", answer.status)),
         (title, detail) => say(&format!("error: {title}: {detail}")),
     }
     if word("outcome") == "unknown" || answer.status == GATEWAY_TIMEOUT {

@@ -10,7 +10,14 @@ use crate::operation::change;
 use crate::status::table_of_nodes;
 
 /// Help text for `cluster set`: each setting with an example value.
-const SETTINGS: &str = "Settings: replicas=3, min_insync=2, voters=5, transfer_rate=64MiB (a second), memory=4GiB (at each node without --memory), auto_reset=false, ack=relaxed";
+const SETTINGS: &str = "Settings to change, shown here with example values:
+  replicas=3           replicas per slot, including the primary
+  min_insync=2         reject writes to a slot with fewer in-sync replicas
+  voters=5             number of voters: 1, 3 or 5; 0 chooses automatically
+  transfer_rate=64MiB  data that each node may migrate per second
+  memory=4GiB          memory for entries on nodes started without --memory
+  auto_reset=false     restart a slot empty once it has lost every replica
+  ack=relaxed          default acknowledgment mode: strict, relaxed or confirm";
 
 /// The flags of `cluster`.
 #[derive(Args, Clone, Debug)]
@@ -61,7 +68,7 @@ pub(crate) fn run(args: &ClusterArgs) -> anyhow::Result<Exit> {
 
 /// Parses a `NAME=VALUE` argument into a JSON field.
 fn setting(text: &str) -> Result<(String, Value), String> {
-    let (name, value) = text.split_once('=').ok_or("say NAME=VALUE")?;
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
     let value = match name {
         "replicas" | "min_insync" | "voters" => value.parse::<u8>().ok().map(Value::from),
         "auto_reset" => value.parse::<bool>().ok().map(Value::from),
@@ -69,10 +76,11 @@ fn setting(text: &str) -> Result<(String, Value), String> {
         "ack" => matches!(value, "strict" | "relaxed" | "confirm").then(|| value.into()),
         _ => {
             return Err(
-                "the settings are replicas, min_insync, voters, transfer_rate, memory, auto_reset and ack"
+                "unknown setting: expected replicas, min_insync, voters, transfer_rate, memory, \
+                 auto_reset or ack"
                     .to_owned(),
             );
         }
     };
-    value.map(|value| (name.to_owned(), value)).ok_or_else(|| format!("{text} has no value"))
+    value.map(|value| (name.to_owned(), value)).ok_or_else(|| format!("invalid value in {text}"))
 }

@@ -9,6 +9,7 @@ use clap::{ArgMatches, Args};
 use ringhold::settings::{
     Alone, BrokenLog, ByteCount, Drain, Duty, IoUring, ListenAddress, Settings, SettingsFile,
 };
+use ringhold_types::size::ByteSize;
 use serde_json::{Map, Value, json};
 
 use crate::Exit;
@@ -58,7 +59,11 @@ pub(crate) fn show(args: &ConfigArgs, matches: &ArgMatches) -> anyhow::Result<Ex
             writeln!(out, "# {name} is not set").context(crate::STDOUT)?;
         } else {
             // Use the configuration file's syntax, so that the output is a valid file.
-            writeln!(out, "{:<58} # {origin}", format!("{name} = {value}"))
+            // A size that has no exact unit stays in bytes, with the rounded size in the comment.
+            let is_size = matches!(name, "memory" | "max-value" | "max-in-flight");
+            let len = value.as_str().filter(|_| is_size).and_then(|text| text.parse().ok());
+            let size = len.map(|len| format!(" ({})", ByteSize(len))).unwrap_or_default();
+            writeln!(out, "{:<58} # {origin}{size}", format!("{name} = {value}"))
                 .context(crate::STDOUT)?;
         }
     }

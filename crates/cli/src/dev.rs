@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context, bail, ensure};
 use clap::Args;
 use ringhold::settings::ByteCount;
+use ringhold_types::size::ByteSize;
 use signal_hook::consts::{SIGCHLD, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -71,7 +72,7 @@ struct Dev {
 /// Runs `ringhold dev`.
 pub(crate) fn run(args: &DevArgs) -> anyhow::Result<Exit> {
     let mut signals =
-        Signals::new([SIGTERM, SIGINT, SIGCHLD]).context("signals cannot be received")?;
+        Signals::new([SIGTERM, SIGINT, SIGCHLD]).context("cannot install signal handlers")?;
     let memory = args
         .memory
         .map_or_else(|| serve::machine_memory() / 2 / u64::from(args.nodes), |ByteCount(all)| all);
@@ -109,7 +110,7 @@ fn ports(args: &DevArgs) -> anyhow::Result<Vec<Ports>> {
         return Ok(ports.as_chunks().0.to_vec());
     }
     let last = u32::from(args.port_base) + u32::from((args.nodes - 1) * STRIDE + OFFSETS[3]);
-    ensure!(u16::try_from(last).is_ok(), "--port-base: the last node would need port {last}");
+    ensure!(u16::try_from(last).is_ok(), "--port-base is too high: the last node would need port {last}");
     let first = |idx: u16| args.port_base + idx * STRIDE;
     Ok((0..args.nodes).map(|idx| OFFSETS.map(|offset| first(idx) + offset)).collect())
 }
@@ -118,7 +119,7 @@ impl Dev {
     /// Starts a node that joins the existing nodes, or bootstraps the cluster if there are none.
     fn start(&self, name: &str, ports: Ports) -> anyhow::Result<Child> {
         let [resp, http, peer, view] = ports.map(|port| format!("127.0.0.1:{port}"));
-        let program = std::env::current_exe().context("this program is not found")?;
+        let program = std::env::current_exe().context("cannot locate the ringhold executable")?;
         let mut command = Command::new(program);
         command
             .args(["serve", "--ends-with-parent", "--node", name])
@@ -138,7 +139,7 @@ impl Dev {
         // Use a separate process group, so that Ctrl-C reaches only this process, which then stops
         // the nodes.
         command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut process = command.spawn().context("a node cannot be started")?;
+        let mut process = command.spawn().context("cannot start a node")?;
         if let Some(lines) = process.stderr.take() {
             let name = name.to_owned();
             let thread = std::thread::Builder::new().name(name.clone());
@@ -164,7 +165,7 @@ impl Dev {
             }
             for node in &mut self.nodes {
                 if let Some(status) = node.process.try_wait()? {
-                    bail!("{} has ended while the cluster started: {status}", node.name);
+                    bail!("{} exited during cluster startup: {status}", node.name);
                 }
             }
             if signals.pending().any(|signal| signal != SIGCHLD) {
@@ -172,7 +173,7 @@ impl Dev {
             }
             std::thread::park_timeout(LOOK_PERIOD);
         }
-        bail!("the nodes did not become one cluster within a minute")
+        bail!("timed out after a minute waiting for the nodes to form a cluster")
     }
 
     fn is_whole(&self) -> bool {
@@ -188,8 +189,8 @@ impl Dev {
     }
 
     fn announce(&self) {
-        let each = ByteCount(self.memory);
-        say(&format!("a cluster of {} nodes, {each} for entries on each", self.nodes.len()));
+        let each = ByteSize(self.memory);
+        say(&format!("started a {}-node cluster with {each} of memory for entries per node", self.nodes.len()));
         for Node { name, ports: [resp, http, ..], process } in &self.nodes {
             say(&format!(
                 "  {name:<4} HTTP 127.0.0.1:{http:<6} RESP 127.0.0.1:{resp:<6} pid {}",
@@ -204,8 +205,8 @@ impl Dev {
             ));
         }
         say(match self.nodes.len() {
-            1 => "kill it, and it comes back, empty; Ctrl-C stops it",
-            _ => "kill one, and it comes back; Ctrl-C stops all",
+            1 => "a killed node restarts empty; Ctrl-C stops it",
+            _ => "a killed node restarts automatically; Ctrl-C stops all nodes",
         });
     }
 
@@ -214,11 +215,11 @@ impl Dev {
         for idx in 0..self.nodes.len() {
             let node = &mut self.nodes[idx];
             let Some(status) = node.process.try_wait()? else { continue };
-            say(&format!("{} has ended ({status}) and is started again", node.name));
+            say(&format!("{} exited ({status}), restarting", node.name));
             std::thread::park_timeout(RESTART_PAUSE);
             let (name, ports) = (node.name.clone(), node.ports);
             self.nodes[idx].process = self.start(&name, ports)?;
-            say(&format!("{name} is back, pid {}", self.nodes[idx].process.id()));
+            say(&format!("{name} restarted, pid {}", self.nodes[idx].process.id()));
         }
         Ok(())
     }
@@ -230,7 +231,7 @@ impl Dev {
     fn stop(mut self, signals: &mut Signals) -> anyhow::Result<Exit> {
         use rustix::process::{Pid, Signal, kill_process};
 
-        say("stopping all nodes; a second signal stops them at once");
+        say("stopping all nodes; send a second signal to stop immediately");
         for node in &self.nodes {
             if let Some(pid) = i32::try_from(node.process.id()).ok().and_then(Pid::from_raw) {
                 // Ignore the error for a node that has already exited.

@@ -21,7 +21,7 @@ impl Key {
         let bytes = word.into_encoded_bytes();
         let Some(text) = bytes.strip_prefix(MARK.as_bytes()) else { return Ok(Self(bytes)) };
         STANDARD.decode(text).map(Self).map_err(|error| {
-            format!("what stands behind `{MARK}` is no base64 ({error}): write it as `keys` does")
+            format!("invalid base64 after `{MARK}` ({error}): use the form that `ringhold keys` prints")
         })
     }
 }
@@ -69,7 +69,7 @@ mod tests {
             assert_eq!(line(key), expected);
             assert_eq!(Key::parse(expected.into()), Ok(Key(key.into())));
         }
-        let error = Key::parse("base64:?".into()).expect_err("it is no base64");
-        assert!(error.contains("no base64"), "{error}");
+        let error = Key::parse("base64:?".into()).expect_err("the base64 is invalid");
+        assert!(error.contains("invalid base64"), "{error}");
     }
 }

@@ -154,11 +154,11 @@ pub(crate) fn set(args: &SetArgs) -> anyhow::Result<Exit> {
     let value = match (&args.value, &args.file) {
         (Some(value), _) => value.clone().into_encoded_bytes(),
         (None, Some(path)) => {
-            std::fs::read(path).with_context(|| format!("the file {}", path.display()))?
+            std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?
         }
         (None, None) => {
             let mut value = Vec::new();
-            std::io::stdin().lock().read_to_end(&mut value).context("standard input")?;
+            std::io::stdin().lock().read_to_end(&mut value).context("cannot read standard input")?;
             value
         }
     };
@@ -219,7 +219,7 @@ pub(crate) fn incr(args: &IncrArgs) -> anyhow::Result<Exit> {
     };
     let text = String::from_utf8_lossy(&answer.body).into_owned();
     if args.client.json {
-        let value: i64 = text.parse().context("the answer is no number")?;
+        let value: i64 = text.parse().context("the response is not an integer")?;
         let (name, key) = bytes_json("key", args.key.as_ref());
         return print_json(&json!({ name: key, "value": value, "version": version(&answer) }));
     }
@@ -269,7 +269,7 @@ pub(crate) fn keys(args: &KeysArgs) -> anyhow::Result<Exit> {
             Ok(answer) => answer,
             Err(exit) => return Ok(exit),
         };
-        let page: Value = serde_json::from_slice(&answer.body).context("the answer")?;
+        let page: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
         let mut text = String::new();
         for entry in page["keys"].as_array().into_iter().flatten().take(left) {
             left -= 1;

@@ -98,7 +98,7 @@ fn main() -> ExitCode {
 }
 
 /// Context attached to errors from writing to standard output.
-pub(crate) const STDOUT: &str = "standard output";
+pub(crate) const STDOUT: &str = "cannot write to standard output";
 
 /// Returns whether `error` is a broken pipe on standard output, as with `ringhold keys | head`.
 /// Such an error is not reported.

@@ -1,6 +1,7 @@
 //! `ringhold ns`: manages namespaces.
 
 use clap::{Args, Subcommand};
+use ringhold_types::size::ByteSize;
 use serde_json::{Map, Value};
 
 use crate::Exit;
@@ -101,14 +102,19 @@ fn word(value: &Value, none: &str) -> String {
     }
 }
 
+/// Formats a byte count with a binary unit, or `none` for null.
+fn size(value: &Value) -> String {
+    value.as_u64().map_or_else(|| "none".to_owned(), |len| ByteSize(len).to_string())
+}
+
 /// Formats a namespace as one line.
 fn line(row: &Value) -> String {
     let eviction =
-        if row["eviction"].as_bool().unwrap_or(true) { "evicts" } else { "refuses when full" };
+        if row["eviction"].as_bool().unwrap_or(true) { "evicts" } else { "rejects writes when full" };
     format!(
         "{:<24} quota {:<14} ttl {:<14} {:<8} {eviction}\n",
         word(&row["name"], ""),
-        word(&row["quota"], "none"),
+        size(&row["quota"]),
         word(&row["default_ttl"], "none"),
         word(&row["ack"], ""),
     )
@@ -118,6 +124,9 @@ fn line(row: &Value) -> String {
 fn table(row: &Value) -> String {
     ["name", "quota", "default_ttl", "eviction", "ack", "entries", "used_bytes"]
         .iter()
-        .map(|name| format!("{name:<14}{}\n", word(&row[*name], "none")))
+        .map(|name| match *name {
+            "quota" | "used_bytes" => format!("{name:<14}{}\n", size(&row[*name])),
+            _ => format!("{name:<14}{}\n", word(&row[*name], "none")),
+        })
         .collect()
 }

@@ -4,7 +4,8 @@ use std::io::Write;
 use std::time::Duration;
 
 use anyhow::Context;
-use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
+use indicatif::{ProgressBar, ProgressStyle};
+use ringhold_types::size::ByteSize;
 use serde_json::Value;
 
 use crate::client::{Client, ClientArgs, Effect};
@@ -26,7 +27,7 @@ pub(crate) fn change(
         Ok(answer) => answer,
         Err(exit) => return Ok(exit),
     };
-    let mut operation: Value = serde_json::from_slice(&answer.body).context("the answer")?;
+    let mut operation: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
     let path = format!("/v1/cluster/operations/{}", operation["id"].as_str().unwrap_or_default());
     // Print warnings before waiting, so that the operator can still cancel.
     let warnings = operation["warnings"].as_array().into_iter().flatten();
@@ -41,7 +42,7 @@ pub(crate) fn change(
         std::thread::park_timeout(LOOK_PERIOD);
         let Some(next) = client.ask(&path) else {
             bar.finish_and_clear();
-            say("error: the node that leads the change does not answer: its outcome is unknown");
+            say("error: no response from the node that runs the operation: its outcome is unknown");
             return Ok(Exit::Unknown);
         };
         operation = next;
@@ -62,11 +63,11 @@ fn tell(operation: &Value, is_json: bool) -> anyhow::Result<Exit> {
         writeln!(out, "done: {slots} slots moved in {seconds:.1} s{bytes}")
             .context(crate::STDOUT)?;
     } else {
-        say("error: somebody cancelled it, or wants something else by now");
+        say("error: the operation was canceled or superseded by a newer change");
     }
     if count(operation, "slots_lost") > 0 {
         let lost = count(operation, "slots_lost");
-        say(&format!("warning: {lost} slots had their only copy there, and are empty now"));
+        say(&format!("warning: {lost} slots lost their only replica and are now empty"));
     }
     Ok(if is_done { Exit::Done } else { Exit::NotDone })
 }
@@ -74,7 +75,7 @@ fn tell(operation: &Value, is_json: bool) -> anyhow::Result<Exit> {
 /// Formats an operation's transferred bytes and rate as a suffix for its slot count. Returns an
 /// empty string if the total is zero or unknown.
 pub(crate) fn bytes_moved(operation: &Value) -> String {
-    let bytes = |name: &str| HumanBytes(count(operation, name));
+    let bytes = |name: &str| ByteSize(count(operation, name));
     if count(operation, "bytes_total") == 0 {
         return String::new();
     }

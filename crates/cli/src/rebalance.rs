@@ -1,6 +1,7 @@
 //! `ringhold rebalance`: moves slots to their target nodes.
 
 use clap::Args;
+use ringhold_types::size::ByteSize;
 use serde_json::Value;
 
 use crate::Exit;
@@ -28,17 +29,19 @@ pub(crate) fn run(args: &RebalanceArgs) -> anyhow::Result<Exit> {
 
 /// Formats a plan as one line per move, followed by a summary.
 fn plan(plan: &Value) -> String {
-    let name = |value: &Value| value.as_str().unwrap_or("(new copies)").to_owned();
+    let name = |value: &Value| value.as_str().unwrap_or("(new replicas)").to_owned();
+    let size = |value: &Value| ByteSize(value.as_u64().unwrap_or(0));
     let moves = plan["moves"].as_array().map_or(&[][..], Vec::as_slice);
     let line = |row: &Value| {
         let (from, to) = (name(&row["from"]), name(&row["to"]));
-        format!("{from} -> {to}: {} slots, {} bytes\n", row["slots"], row["bytes"])
+        format!("{from} -> {to}: {} slots, {}\n", row["slots"], size(&row["bytes"]))
     };
     let lines: String = moves.iter().map(line).collect();
     format!(
-        "{lines}{} slots with {} bytes to move, {} primaries to hand over; the fullest node has {} times its share now, {} then\n",
+        "{lines}total: {} slots ({}) to move, {} primaries to hand over\nfullest node: {} times \
+         its share before, {} after\n",
         plan["slots"],
-        plan["bytes"],
+        size(&plan["bytes"]),
         plan["hand_overs"],
         plan["imbalance_before"],
         plan["imbalance_after"]

@@ -68,11 +68,11 @@ fn shares(cluster: &Value) -> String {
         let name = node["name"].as_str().unwrap_or_default();
         let line = writeln!(
             text,
-            "{name:<16} {bar} {:.1} %: primary of {primaries} slots, {} copies",
+            "{name:<16} {bar} {:.1} %: primary of {primaries} slots, {} replicas",
             share * 100.0,
             node["copies"]
         );
-        line.expect("text can be written to");
+        line.expect("writing to a String cannot fail");
     }
     text
 }

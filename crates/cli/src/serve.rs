@@ -12,6 +12,7 @@ use ringhold::settings::{
     Settings, SettingsFile,
 };
 use ringhold::{MembershipEnd, Node, Notice};
+use ringhold_types::size::ByteSize;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -154,7 +155,7 @@ fn on_or_off(text: &str) -> Result<bool, String> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "yes" | "on" | "1" => Ok(true),
         "false" | "no" | "off" | "0" => Ok(false),
-        _ => Err("write true or false".to_owned()),
+        _ => Err("expected true or false".to_owned()),
     }
 }
 
@@ -167,19 +168,19 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     if args.ends_with_parent {
         let signal = Some(rustix::process::Signal::TERM);
         rustix::process::set_parent_process_death_signal(signal)
-            .context("the end of the process that started this one cannot be told")?;
+            .context("cannot set the parent death signal")?;
     }
     let config = args.config.clone();
     let mut settings = settings(args)?;
     check(&settings, config.as_deref())?;
-    let mut signals = Signals::new([SIGTERM, SIGINT]).context("signals cannot be received")?;
+    let mut signals = Signals::new([SIGTERM, SIGINT]).context("cannot install signal handlers")?;
     warn_of_descriptors(&settings);
     // During startup a signal terminates the process at once: there is nothing to drain yet, and
     // joining can take a long time.
     let is_starting = Arc::new(AtomicBool::new(true));
     for signal in [SIGTERM, SIGINT] {
         signal_hook::flag::register_conditional_default(signal, Arc::clone(&is_starting))
-            .context("signals cannot be received")?;
+            .context("cannot install signal handlers")?;
     }
     let mut node = Node::start(&settings)?;
     is_starting.store(false, Ordering::Relaxed);
@@ -187,10 +188,11 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
     while let Some(why) = watch(&node, &mut signals)? {
         match &*why {
             MembershipEnd::Superseded => say(
-                "warning: the cluster has declared this node dead while it could not be reached: it drops everything and joins anew",
+                "warning: the cluster declared this node dead while it was unreachable: dropping \
+                 all entries and rejoining",
             ),
             MembershipEnd::CalledBack { peers } => {
-                say(&format!("the cluster of {} has called this node back", peers.join(", ")));
+                say(&format!("this node was recalled by the cluster of {}: rejoining it", peers.join(", ")));
                 settings.join.clone_from(peers);
             }
             MembershipEnd::Removed
@@ -203,7 +205,8 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
         is_starting.store(false, Ordering::Relaxed);
     }
     say(
-        "stopping: other nodes take over, requests under way are answered; a second signal stops at once",
+        "stopping: handing over slots and finishing requests in flight; send a second signal to \
+         stop immediately",
     );
     let deadline = std::thread::Builder::new()
         .name("drain".to_owned())
@@ -214,7 +217,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
         }
         std::thread::park_timeout(Duration::from_millis(20));
     }
-    let is_stopped = deadline.join().map_err(|_| anyhow!("the drain failed"))?;
+    let is_stopped = deadline.join().map_err(|_| anyhow!("the drain thread panicked"))?;
     Ok(if is_stopped { Exit::Done } else { Exit::NotDone })
 }
 
@@ -244,7 +247,7 @@ fn watch(node: &Node, signals: &mut Signals) -> anyhow::Result<Option<Arc<Member
         return Ok(None);
     }
     // Register the new handlers before checking the old ones, so that no signal is missed.
-    let next = Signals::new([SIGTERM, SIGINT]).context("signals cannot be received")?;
+    let next = Signals::new([SIGTERM, SIGINT]).context("cannot install signal handlers")?;
     let is_told = std::mem::replace(signals, next).pending().next().is_some();
     Ok(watch.join().ok().flatten().filter(|_| !is_told))
 }
@@ -266,7 +269,7 @@ fn start_anew(node: Node, settings: &mut Settings) -> anyhow::Result<Node> {
     node.drain();
     ensure!(
         await_stopped(&node, settings.drain_timeout),
-        "clients of the node that was declared dead do not leave: start it again"
+        "timed out closing client connections before rejoining the cluster: restart the node"
     );
     node.stop();
     Ok(Node::start(settings)?)
@@ -288,7 +291,8 @@ fn await_stopped(node: &Node, within: Duration) -> bool {
 fn leave(node: Node, drain_timeout: Duration) -> bool {
     let is_handed_over = node.hand_over(drain_timeout);
     if !is_handed_over {
-        say("warning: other nodes did not take over everything in time: see --drain-timeout");
+        say("warning: timed out waiting for other nodes to take over all slots: consider raising \
+             --drain-timeout");
     }
     node.drain();
     let is_stopped = await_stopped(&node, drain_timeout);
@@ -296,7 +300,7 @@ fn leave(node: Node, drain_timeout: Duration) -> bool {
     if closed > 0 {
         let plural = if closed == 1 { "" } else { "s" };
         say(&format!(
-            "closed {closed} RESP connection{plural}: what a client sent at that moment got no answer"
+            "closed {closed} RESP connection{plural}: requests sent at that moment got no reply"
         ));
     }
     if is_stopped {
@@ -456,8 +460,8 @@ fn warn_of_descriptors(settings: &Settings) {
     if !is_raised || now.maximum.is_some_and(|max| max < needed) {
         let allowed = now.maximum.or(now.current).unwrap_or(0);
         say(&format!(
-            "warning: {allowed} open files are allowed and {needed} are needed for {connections} connections: raise it \
-             (ulimit -n {needed}) or lower --max-connections"
+            "warning: the open file limit is {allowed}, but {connections} connections need \
+             {needed}: raise the limit (ulimit -n {needed}) or lower --max-connections"
         ));
     }
 }
@@ -469,7 +473,7 @@ fn announce(node: &Node, settings: &Settings) {
         "ringhold {} · node {} · {} for entries · {} threads",
         env!("CARGO_PKG_VERSION"),
         settings.node,
-        ByteCount(settings.memory),
+        ByteSize(settings.memory),
         settings.threads
     ));
     say(&format!("  HTTP  {}", join(node.http())));
@@ -478,7 +482,8 @@ fn announce(node: &Node, settings: &Settings) {
     say(&format!("  peer  {}", node.peer()));
     let others = node.cluster().nodes.len().saturating_sub(1);
     if others > 0 {
-        say(&format!("  a node of a cluster with {others} others: ringhold node list"));
+        let plural = if others == 1 { "" } else { "s" };
+        say(&format!("  joined a cluster with {others} other node{plural}; see `ringhold node list`"));
     }
     if let Some(ListenAddress::Tcp(address)) = node.http().first() {
         say(&format!("try: curl -X PUT --data hello http://{address}/v1/keys/greeting"));

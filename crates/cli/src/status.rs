@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::{Args, CommandFactory};
 use clap_complete::Shell;
+use ringhold_types::size::ByteSize;
 use serde_json::{Value, json};
 
 use crate::Exit;
@@ -52,12 +53,12 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         Ok(answer) => answer,
         Err(exit) => return Ok(exit),
     };
-    let mut node: Value = serde_json::from_slice(&answer.body).context("the answer")?;
+    let mut node: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
     let answer = match client.send(Effect::Read, "GET", "/v1/cluster?slots=false", &[], &[])? {
         Ok(answer) => answer,
         Err(exit) => return Ok(exit),
     };
-    let cluster: Value = serde_json::from_slice(&answer.body).context("the answer")?;
+    let cluster: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
     let running = running_operations(&client);
     let mut out = std::io::stdout().lock();
     if args.client.json {
@@ -67,7 +68,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         return Ok(Exit::Done);
     }
     let number = |value: &Value| value.as_u64().unwrap_or(0);
-    let mib = |value: &Value| number(value) >> 20;
+    let size = |value: &Value| ByteSize(number(value));
     let memory = &node["memory"];
     for (name, text) in [
         ("node", node["node"].as_str().unwrap_or_default().to_owned()),
@@ -78,7 +79,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         ("entries", number(&node["entries"]).to_string()),
         (
             "memory",
-            format!("{} of {} MiB", mib(&memory["used_bytes"]), mib(&memory["limit_bytes"])),
+            format!("{} of {}", size(&memory["used_bytes"]), size(&memory["limit_bytes"])),
         ),
     ] {
         writeln!(out, "{name:<12}{text}").context(crate::STDOUT)?;
@@ -88,7 +89,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
     }
     let moving = number(&cluster["moving"]);
     if moving > 0 {
-        writeln!(out, "\n{moving} slots have a copy on its way").context(crate::STDOUT)?;
+        writeln!(out, "\n{moving} slots have a replica being synced").context(crate::STDOUT)?;
     }
     for operation in &running {
         write!(out, "{}", progress(operation)).context(crate::STDOUT)?;
@@ -102,7 +103,7 @@ fn load(client: &Client, is_json: bool) -> anyhow::Result<Exit> {
         Ok(answer) => answer,
         Err(exit) => return Ok(exit),
     };
-    let load: Value = serde_json::from_slice(&answer.body).context("the answer")?;
+    let load: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
     let text = if is_json { format!("{load}\n") } else { tables_of_load(&load) };
     std::io::stdout().lock().write_all(text.as_bytes()).context(crate::STDOUT)?;
     Ok(Exit::Done)
@@ -111,7 +112,7 @@ fn load(client: &Client, is_json: bool) -> anyhow::Result<Exit> {
 /// Formats the load of each node, followed by the slots that use the most CPU time.
 fn tables_of_load(load: &Value) -> String {
     let head =
-        ["CPU %", "READS/s", "WRITES/s", "MISSES/s", "SENT ON/s", "IN kB/s", "OUT kB/s", "MiB"];
+        ["CPU %", "READS/s", "WRITES/s", "MISSES/s", "FORWARD/s", "IN kB/s", "OUT kB/s", "MEMORY"];
     let number = |value: &Value| value.as_f64().unwrap_or(0.0);
     let cells = |row: &Value| {
         let rate =
@@ -124,7 +125,7 @@ fn tables_of_load(load: &Value) -> String {
             rate("elsewhere_per_s", 1.0, 0),
             rate("bytes_in_per_s", 1e3, 1),
             rate("bytes_out_per_s", 1e3, 1),
-            rate("bytes", 1_048_576.0, 1),
+            ByteSize(row["bytes"].as_u64().unwrap_or(0)).to_string(),
         ]
     };
     let rows_of = |name: &str| load[name].as_array().into_iter().flatten();
@@ -145,10 +146,10 @@ fn tables_of_load(load: &Value) -> String {
         format!("{gap}{name:<name_width$}{cells}\n")
     };
     let note = load["imbalance"].as_f64().map(|imbalance| {
-        format!("; the busiest node has {imbalance} times the mean for its weight")
+        format!("; the busiest node has {imbalance} times the mean load for its weight")
     });
-    let note = format!("\nof the last ten seconds{}\n", note.unwrap_or_default());
-    let untold = rows_of("untold").map(|name| format!("nothing was told of {}\n", text(name)));
+    let note = format!("\nmeasured over the last 10 seconds{}\n", note.unwrap_or_default());
+    let untold = rows_of("untold").map(|name| format!("no load report from {}\n", text(name)));
     rows.into_iter().map(line).chain([note]).chain(untold).collect()
 }
 
@@ -177,7 +178,7 @@ fn progress(operation: &Value) -> String {
 pub(crate) fn table_of_nodes(cluster: &Value) -> String {
     let nodes = cluster["nodes"].as_array().into_iter().flatten();
     let nodes = nodes.filter(|node| node["state"] != "removed");
-    let head = ["NODE", "STATE", "PRIMARIES", "COPIES", "HTTP", "PEER"].map(str::to_owned);
+    let head = ["NODE", "STATE", "PRIMARIES", "REPLICAS", "HTTP", "PEER"].map(str::to_owned);
     let rows: Vec<[String; 6]> = std::iter::once(head).chain(nodes.map(row)).collect();
     let line = |row: &[String; 6]| {
         let mut line = String::new();
@@ -245,7 +246,7 @@ mod tests {
         {
             operation[name] = bytes.into();
         }
-        let expected = expected.replace(" slots", " slots, 1.00 MiB of 4.00 MiB, 512.00 KiB/s");
+        let expected = expected.replace(" slots", " slots, 1 MiB of 4 MiB, 512 KiB/s");
         assert_eq!(progress(&operation), expected);
     }
 }

@@ -62,7 +62,7 @@ fn the_check_agrees_with_trying_every_order() {
         verdicts[usize::from(is_right)] += 1;
         assert_eq!(register.check().is_ok(), is_right, "{operations:#?}");
     }
-    assert!(verdicts.iter().all(|count| *count > 4000), "both are tried: {verdicts:?}");
+    assert!(verdicts.iter().all(|count| *count > 4000), "both verdicts are covered: {verdicts:?}");
 }
 
 #[test]
@@ -82,5 +82,5 @@ fn after_a_pause_only_the_last_value_and_open_writes_can_be_seen() {
         assert_eq!(later.check().is_ok(), is_right, "{seen}");
     }
     register.extend([operation(Kind::Read, 2, 8, Some(9)), operation(Kind::Read, 3, 10, Some(11))]);
-    assert!(register.check().is_err(), "what was overwritten does not come back");
+    assert!(register.check().is_err(), "an overwritten value must not reappear");
 }

@@ -12,7 +12,7 @@ use rustix::time::{
 };
 
 /// Returns the current time.
-#[expect(clippy::disallowed_methods, reason = "the one place where real time enters")]
+#[expect(clippy::disallowed_methods, reason = "the only place that reads the real clock")]
 pub(crate) fn now() -> Instant {
     Instant::now()
 }

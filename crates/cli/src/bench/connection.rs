@@ -39,7 +39,7 @@ pub(crate) struct Connection {
 /// Connects to `address`, sends `greeting` if it is not empty, and waits for the reply.
 pub(crate) fn open(address: SocketAddr, greeting: &[u8]) -> anyhow::Result<std::net::TcpStream> {
     let mut stream = std::net::TcpStream::connect_timeout(&address, OPEN_TIMEOUT)
-        .with_context(|| format!("no connection to {address}"))?;
+        .with_context(|| format!("cannot connect to {address}"))?;
     stream.set_nodelay(true)?;
     if !greeting.is_empty() {
         stream.set_read_timeout(Some(OPEN_TIMEOUT))?;
@@ -47,16 +47,16 @@ pub(crate) fn open(address: SocketAddr, greeting: &[u8]) -> anyhow::Result<std::
         let (mut decoder, mut answer) = (Decoder::new(GREETING_LIMITS), Vec::new());
         loop {
             let mut byte = [0];
-            stream.read_exact(&mut byte).context("no answer to the password")?;
+            stream.read_exact(&mut byte).context("no reply to AUTH")?;
             answer.push(byte[0]);
-            let reply = decoder.decode(&answer).context("no answer to the password")?;
+            let reply = decoder.decode(&answer).context("invalid reply to AUTH")?;
             match reply.map(|reply| reply.head) {
                 None => {}
                 Some(Item::Simple(b"OK")) => break,
                 Some(Item::Error(text)) => {
-                    bail!("the password is refused: {}", String::from_utf8_lossy(text));
+                    bail!("authentication failed: {}", String::from_utf8_lossy(text));
                 }
-                Some(other) => bail!("the password is answered with {other:?}"),
+                Some(other) => bail!("unexpected reply to AUTH: {other:?}"),
             }
         }
     }

@@ -167,14 +167,15 @@ impl KeyPattern {
     ///
     /// Fails if `text` has no such field, or contains a byte that is not valid in a key.
     pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
-        let (head, rest) = text.split_once("%0").context("a key pattern needs one `%0Nd`")?;
-        let (width, tail) = rest.split_once('d').context("a key pattern needs one `%0Nd`")?;
-        let width: usize = width.parse().context("in `%0Nd`, N is a number of digits")?;
+        let (head, rest) = text.split_once("%0").context("the key pattern must contain `%0Nd`")?;
+        let (width, tail) = rest.split_once('d').context("the key pattern must contain `%0Nd`")?;
+        let width: usize = width.parse().context("N in `%0Nd` must be a number of digits")?;
         if !(1..=1024).contains(&width) {
-            bail!("a key has 1 to 1024 digits, not {width}");
+            bail!("N in `%0Nd` must be between 1 and 1024, got {width}");
         }
         if text.bytes().any(|byte| !byte.is_ascii_graphic() || byte == b'/' || byte == b'?') {
-            bail!("a key pattern is printable ASCII without `/` and `?`: it is also a path");
+            bail!("the key pattern must be printable ASCII without spaces, `/` or `?`, because keys \
+                 are used in URL paths");
         }
         let zero = [head.as_bytes(), &b"0".repeat(width), tail.as_bytes()].concat();
         Ok(Self { zero, digits_end: head.len() + width, digits_count: width })
@@ -191,7 +192,7 @@ impl KeyPattern {
 
 const PAIRS: [[u8; 2]; 100] = pairs();
 
-#[expect(clippy::cast_possible_truncation, reason = "below 10, in a constant")]
+#[expect(clippy::cast_possible_truncation, reason = "the values are below 10")]
 const fn pairs() -> [[u8; 2]; 100] {
     let mut table = [[b'0'; 2]; 100];
     let mut at = 0;

@@ -66,7 +66,7 @@ fn load(plan: &Plan, shared: &Shared, idx: usize) -> anyhow::Result<Tally> {
         let mut set = CpuSet::new();
         set.set(first + idx);
         sched_setaffinity(None, &set)
-            .with_context(|| format!("the thread cannot run on CPU {}", first + idx))?;
+            .with_context(|| format!("cannot pin the thread to CPU {}", first + idx))?;
     }
     Worker::new(plan, shared, idx)?.run()
 }
@@ -134,7 +134,7 @@ fn watch(shared: &Shared, progress: &ProgressBar, phase: &str, is_done: impl Fn(
         if look % LOOKS_PER_LINE == 0 {
             let (count_now, at_now) = (answered(shared), now());
             let rate = (count_now - count) as f64 / at_now.duration_since(at).as_secs_f64();
-            progress.set_message(format!("{phase}: {rate:.0} answers/s"));
+            progress.set_message(format!("{phase}: {rate:.0} replies/s"));
             progress.tick();
             (count, at) = (count_now, at_now);
         }

@@ -86,7 +86,7 @@ impl Report {
     pub(crate) fn text(&self, plan: &Plan) -> String {
         let tally = &self.tally;
         let mut text = format!(
-            "{:.0} answers/s ({} in {:.1} s), load generator at {:.2} cores\n",
+            "{:.0} replies/s ({} in {:.1} s), load generator at {:.2} cores\n",
             self.throughput(),
             self.answered,
             self.elapsed.as_secs_f64(),
@@ -117,10 +117,10 @@ impl Report {
             ));
         }
         if tally.wrong > 0 {
-            line(format_args!("WRONG ANSWERS: {}", tally.wrong));
+            line(format_args!("WRONG REPLIES: {}", tally.wrong));
         }
         for (kind, count) in &tally.errors {
-            line(format_args!("errors, {kind}: {count}"));
+            line(format_args!("errors ({kind}): {count}"));
         }
         text
     }

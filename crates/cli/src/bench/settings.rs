@@ -17,7 +17,7 @@ const PIPELINE_MAX: usize = 1_000_000;
 
 /// Flags of `ringhold bench`.
 #[derive(Args, Clone, Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "flags of a command line")]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub(crate) struct BenchArgs {
     /// Server to benchmark: `HOST:PORT` or `http://HOST:PORT`
     #[arg(
@@ -158,11 +158,11 @@ impl BenchArgs {
         self.check_numbers()?;
         let pattern = KeyPattern::parse(&self.pattern_text()?)?;
         let key_len = pattern.zero.len();
-        ensure!(key_len <= KEY_LEN_MAX, "keys of {key_len} bytes: at most {KEY_LEN_MAX}");
+        ensure!(key_len <= KEY_LEN_MAX, "keys would be {key_len} bytes long, but the maximum is {KEY_LEN_MAX}");
         let capacity = pattern.capacity();
-        ensure!(self.keys <= capacity, "--keys {}: the pattern has room for {capacity}", self.keys);
+        ensure!(self.keys <= capacity, "--keys {} is too large: the key pattern allows only {capacity} keys", self.keys);
         let lengths = Lengths::parse(&self.value_len).context("--value-len")?;
-        let fill = self.fill.map(u8::try_from).transpose().context("--fill: one byte")?;
+        let fill = self.fill.map(u8::try_from).transpose().context("--fill must be a single byte")?;
         let values = Values::new(lengths, fill, self.seed);
         let host = self.endpoint.trim_start_matches("http://").trim_end_matches('/');
         let codec = Codec::new(self.protocol, &pattern, values, &self.framing(host)?)?;
@@ -190,41 +190,41 @@ impl BenchArgs {
     }
 
     fn check_numbers(&self) -> anyhow::Result<()> {
-        ensure!(self.connections > 0, "--connections: at least 1");
-        ensure!(self.threads > 0, "--threads: at least 1");
+        ensure!(self.connections > 0, "--connections must be at least 1");
+        ensure!(self.threads > 0, "--threads must be at least 1");
         ensure!(
             self.threads <= self.connections,
-            "--threads {} is more than --connections {}: a thread would have nothing to drive",
+            "--threads {} exceeds --connections {}: each thread needs at least one connection",
             self.threads,
             self.connections
         );
-        ensure!((1..=PIPELINE_MAX).contains(&self.pipeline), "--pipeline: 1 to {PIPELINE_MAX}");
-        ensure!(self.keys > 0, "--keys: at least 1");
-        ensure!((0.0..=1.0).contains(&self.read_share), "--read-share: 0 to 1");
-        ensure!((0.0..=10.0).contains(&self.zipf), "--zipf: 0 to 10");
+        ensure!((1..=PIPELINE_MAX).contains(&self.pipeline), "--pipeline must be between 1 and {PIPELINE_MAX}");
+        ensure!(self.keys > 0, "--keys must be at least 1");
+        ensure!((0.0..=1.0).contains(&self.read_share), "--read-share must be between 0 and 1");
+        ensure!((0.0..=10.0).contains(&self.zipf), "--zipf must be between 0 and 10");
         if let Some(rate) = self.rate {
-            ensure!(rate.is_finite() && rate > 0.0, "--rate: more than 0");
+            ensure!(rate.is_finite() && rate > 0.0, "--rate must be greater than 0");
         }
-        ensure!(self.requests != Some(0), "--requests: at least 1");
-        ensure!(!self.duration.is_zero(), "--duration: more than 0");
+        ensure!(self.requests != Some(0), "--requests must be at least 1");
+        ensure!(!self.duration.is_zero(), "--duration must be greater than 0");
         Ok(())
     }
 
     fn pattern_text(&self) -> anyhow::Result<String> {
         let Some(len) = self.key_len else { return Ok(self.key_pattern.clone()) };
-        ensure!((1..=KEY_LEN_MAX).contains(&len), "--key-len: 1 to {KEY_LEN_MAX}");
+        ensure!((1..=KEY_LEN_MAX).contains(&len), "--key-len must be between 1 and {KEY_LEN_MAX}");
         Ok(if len > 4 { format!("key:%0{}d", len - 4) } else { format!("%0{len}d") })
     }
 
     fn framing(&self, host: &str) -> anyhow::Result<Framing> {
-        ensure!(self.path_prefix.starts_with('/'), "--path-prefix begins with `/`");
+        ensure!(self.path_prefix.starts_with('/'), "--path-prefix must start with `/`");
         let is_visible = |text: &str| text.bytes().all(|byte| byte.is_ascii_graphic());
-        ensure!(is_visible(&self.path_prefix), "--path-prefix: printable ASCII");
+        ensure!(is_visible(&self.path_prefix), "--path-prefix must be printable ASCII");
         if self.protocol == ProtocolName::Memcached && self.password.is_some() {
-            bail!("the memcached text protocol has no password");
+            bail!("the memcached text protocol does not support --password");
         }
         if let Some(password) = &self.password {
-            ensure!(is_visible(password), "the password has to be printable ASCII");
+            ensure!(is_visible(password), "--password must be printable ASCII");
         }
         Ok(Framing {
             host: host.to_owned(),
@@ -250,8 +250,8 @@ pub(crate) struct Framing {
 
 fn resolve(host: &str) -> anyhow::Result<SocketAddr> {
     let mut addresses =
-        host.to_socket_addrs().with_context(|| format!("`{host}` is not HOST:PORT"))?;
-    addresses.next().with_context(|| format!("`{host}` has no address"))
+        host.to_socket_addrs().with_context(|| format!("cannot resolve `{host}`: expected HOST:PORT"))?;
+    addresses.next().with_context(|| format!("`{host}` does not resolve to any address"))
 }
 
 /// Parses a duration such as `500ms`, `30s`, `5m` or `2h`. A bare number is in seconds.
@@ -263,9 +263,9 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
         "ms" => 0.001,
         "m" => 60.0,
         "h" => 3600.0,
-        _ => return Err(format!("unit `{unit}` is not one of ms, s, m, h")),
+        _ => return Err(format!("unknown unit `{unit}`: expected ms, s, m or h")),
     };
-    let number: f64 = number.parse().map_err(|_| "it begins with a number".to_owned())?;
+    let number: f64 = number.parse().map_err(|_| "expected a number with an optional unit, such as 30s".to_owned())?;
     Duration::try_from_secs_f64(number * seconds).map_err(|error| error.to_string())
 }
 

@@ -56,7 +56,7 @@ fn check(
             let used = codec.answers(&rest, &mut sink)?;
             rest.drain(..used);
         }
-        assert!(waiting.is_empty() && rest.is_empty(), "everything is answered and used");
+        assert!(waiting.is_empty() && rest.is_empty(), "every request has a reply and every byte is consumed");
         let errors = tally.errors.values().sum();
         all.push([tally.hits, tally.misses, tally.stored, tally.wrong, errors]);
     }
@@ -199,7 +199,7 @@ fn a_value_is_its_own_keys_only() {
         assert!(values.of(number).is(&bytes));
         assert!(!values.of(number + 1).is(&bytes));
         *bytes.last_mut().unwrap() ^= 1;
-        assert!(!values.of(number).is(&bytes), "every byte counts");
+        assert!(!values.of(number).is(&bytes), "a single changed byte is detected");
     }
     let fill = Values::new(Lengths::Range { min: 3, max: 3 }, Some(b'x'), SEED);
     assert!(fill.of(9).is(b"xxx") && !fill.of(9).is(b"xxy") && !fill.of(9).is(b"xx"));

@@ -45,14 +45,14 @@ impl Lengths {
             return Ok(Self::Etc);
         }
         let (min, max) = text.split_once('-').unwrap_or((text, text));
-        let hint = || format!("`{text}` is not a length, a range like 10-1000, or `etc`");
+        let hint = || format!("invalid length `{text}`: expected a number, a range such as 10-1000, or `etc`");
         let min: usize = min.parse().with_context(hint)?;
         let max: usize = max.parse().with_context(hint)?;
         if min > max {
-            bail!("the range {min}-{max} ends before it begins");
+            bail!("the range {min}-{max} ends before it starts");
         }
         if max > VALUE_LEN_MAX {
-            bail!("a value has at most {VALUE_LEN_MAX} bytes, not {max}");
+            bail!("the maximum value length is {VALUE_LEN_MAX} bytes, got {max}");
         }
         Ok(Self::Range { min, max })
     }

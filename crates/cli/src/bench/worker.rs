@@ -161,7 +161,7 @@ impl<'a> Worker<'a> {
         let is_gone = self.gone_since.is_some_and(|since| now().duration_since(since) >= GONE_MAX);
         ensure!(
             !is_gone,
-            "nobody listens at {} any more: see what became of the server",
+            "cannot reconnect to {}: check that the server is still running",
             self.plan.address
         );
         Ok(())

@@ -31,7 +31,7 @@ impl Drop for Load {
 /// Runs a subcommand that needs a load report from every node, retrying until it succeeds. On a
 /// busy machine a node may report late.
 fn told(server: &Server, words: &[&str]) -> String {
-    until("all nodes tell their loads", || {
+    until("all nodes report their load", || {
         let (code, text) = ringhold(server, words);
         (code == Some(0)).then_some(text)
     })
@@ -46,12 +46,12 @@ fn load_is_moved_and_the_balancer_says_why() {
         "balancer set busy=0.001 hold_s=0 settle_s=1 cooldown_s=2 threshold=1.02 goal=1.01";
     let (code, text) = ringhold(a, &settings.split(' ').collect::<Vec<_>>());
     assert!(code == Some(0) && text.contains("threshold     1.02"), "{text}");
-    assert_eq!(ringhold(b, &["balancer", "log"]).1, "nothing was decided yet\n");
+    assert_eq!(ringhold(b, &["balancer", "log"]).1, "no decisions yet\n");
     let mut watch = TcpStream::connect(&b.http).unwrap();
     watch.set_read_timeout(Some(DEADLINE)).unwrap();
     watch.write_all(b"GET /v1/cluster/events HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
     let loads = [Load::on(a), Load::on(b)];
-    let decision = until("slots are moved, and measured anew", || {
+    let decision = until("slots are moved and the load is measured again", || {
         let log: Value =
             serde_json::from_str(&ringhold(b, &["balancer", "log", "--json"]).1).ok()?;
         let mut decisions = log["decisions"].as_array()?.iter();
@@ -65,7 +65,7 @@ fn load_is_moved_and_the_balancer_says_why() {
     let (_, hot) = ringhold(b, &["hotkeys", "--limit", "1"]);
     assert!(hot.contains("REQUESTS/s") && hot.ends_with("key:000000000000\n"), "{hot}");
     let (_, load) = ringhold(b, &["status", "--load"]);
-    assert!(load.contains("times the mean for its weight") && load.contains(" on "), "{load}");
+    assert!(load.contains("times the mean load for its weight") && load.contains(" on "), "{load}");
     let moved = &decision["moves"][0];
     let (slot, to) = (moved["slots"][0][0].to_string(), moved["to"].as_str().unwrap());
     let why = told(a, &["balancer", "why", &slot]);
@@ -79,7 +79,7 @@ fn load_is_moved_and_the_balancer_says_why() {
     for (words, part) in [
         (["balancer", "why", "nobody"], "say node=NAME"),
         (["balancer", "set", "goal=2"], "goal is 1 to threshold"),
-        (["balancer", "set", "speed=2"], "the settings are"),
+        (["balancer", "set", "speed=2"], "unknown setting"),
     ] {
         let (code, text) = ringhold(a, &words);
         assert!(code != Some(0) && text.contains(part), "{text}");
@@ -87,6 +87,6 @@ fn load_is_moved_and_the_balancer_says_why() {
     let decisions = a.try_ask("GET /v1/cluster/balancer/log", "").unwrap().1;
     assert!(decisions.contains("\"cause\":\"load\""), "{decisions}");
     let mut events = BufReader::new(watch).lines().map(Result::unwrap);
-    assert!(events.any(|line| line == "event: balancer"), "who watches is told");
+    assert!(events.any(|line| line == "event: balancer"), "the event stream reports the decision");
     drop(loads);
 }

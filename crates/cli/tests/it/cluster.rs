@@ -195,7 +195,7 @@ impl Server {
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a test has a deadline")]
+#[expect(clippy::disallowed_methods, reason = "tests need a real-time deadline")]
 fn now() -> Instant {
     Instant::now()
 }
@@ -278,7 +278,7 @@ fn a_node_that_is_called_back_late_keeps_the_entries_that_it_has() {
     a.await_line("calls it back");
     a.await_value("own", "mine");
     b.await_value("greeting", "hello");
-    assert_eq!(living(&a.await_cluster(|_| true)), 1, "it keeps its own cluster");
+    assert_eq!(living(&a.await_cluster(|_| true)), 1, "the node stays in its own cluster");
 
     a.ask_until("DELETE /v1/keys/own", "", |status, _| matches!(status, 204 | 404));
     a.await_value("greeting", "hello");

@@ -79,13 +79,13 @@ fn a_cluster_on_this_machine_comes_and_goes_as_one() {
     assert!(got.ends_with("\r\n\r\nhello"), "{got}");
 
     kill_process(pid(&nodes[1]), Signal::KILL).unwrap();
-    let back = dev.line_with("n2 is back");
+    let back = dev.line_with("n2 restarted");
     let all = [pid(&nodes[0]), pid(&back), pid(&nodes[2])];
     let own = Pid::from_raw(i32::try_from(dev.process.id()).unwrap()).unwrap();
     kill_process(own, Signal::TERM).unwrap();
     assert!(dev.process.wait().unwrap().success());
     for node in all {
-        assert!(test_kill_process(node).is_err(), "a node is left behind");
+        assert!(test_kill_process(node).is_err(), "a node is still running");
     }
 }
 
@@ -117,9 +117,9 @@ fn an_operator_works_from_the_command_line() {
         ("node list", 0, "n2    standby  0          0"),
         ("node drain n2 --undo", 0, "done: 16384 slots moved"),
         ("node list", 0, "n2    active  8192       16384"),
-        ("ring show", 0, "50.0 %: primary of 8192 slots, 16384 copies"),
+        ("ring show", 0, "50.0 %: primary of 8192 slots, 16384 replicas"),
         ("cluster set copies=2", 2, "min_insync"),
-        ("cluster set replicas=many", 2, "has no value"),
+        ("cluster set replicas=many", 2, "invalid value in"),
         ("node drain n3", 1, "no living node"),
     ] {
         let (status, text) = run(&first, &words.split(' ').collect::<Vec<_>>());
@@ -132,7 +132,7 @@ fn an_operator_works_from_the_command_line() {
     // A live node can declare itself dead. It then rejoins as a new incarnation.
     let declared = ask(&http(1), "DELETE /v1/cluster/nodes/n2?mode=dead", "");
     assert!(declared.starts_with("HTTP/1.1 20"), "{declared}");
-    dev.line_with("n2: warning: the cluster has declared this node dead");
+    dev.line_with("n2: warning: the cluster declared this node dead");
     let is_back = |cluster: &serde_json::Value| {
         let node = &cluster["nodes"][1];
         node["alive"] == true && node["incarnation"] == 2 && node["copies"] == 16_384
@@ -142,5 +142,5 @@ fn an_operator_works_from_the_command_line() {
         serde_json::from_str(&text).is_ok_and(|cluster| is_back(&cluster))
     });
     assert!(looks, "{}", run(&first, &["node", "list"]).1);
-    assert!(test_kill_process(pid(&nodes[1])).is_ok(), "it is the same process");
+    assert!(test_kill_process(pid(&nodes[1])).is_ok(), "the node rejoined without a process restart");
 }

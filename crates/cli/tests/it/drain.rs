@@ -70,7 +70,7 @@ impl Plain {
     }
 
     fn ask(&mut self, key: &str, request: Request) -> Answer {
-        until("it is applied", || {
+        until("the request is applied", || {
             self.connection.send(key, request).unwrap();
             let answer = self.connection.receive(request).unwrap();
             if !self.connection.is_open() {
@@ -152,7 +152,7 @@ impl Streams {
     /// Reads the next frame and returns its type, flags, stream id and payload.
     fn receive(&mut self) -> ((u8, u8, u32), Vec<u8>) {
         let mut head = [0; 9];
-        self.stream.read_exact(&mut head).expect("the connection lasts until all are answered");
+        self.stream.read_exact(&mut head).expect("the connection stays open until all responses arrive");
         let [_, high, low, kind, flags, id @ ..] = head;
         let mut payload = vec![0; usize::from(u16::from_be_bytes([high, low]))];
         self.stream.read_exact(&mut payload).unwrap();
@@ -181,8 +181,8 @@ impl Streams {
                 (RST_STREAM, _) => panic!("stream {id} was reset: {payload:?}"),
                 (GOAWAY, _) => {
                     let last = u32::from_be_bytes(payload[..4].try_into().unwrap());
-                    assert!(open.keys().all(|id| *id <= last), "some are left out after {last}");
-                    assert_eq!(payload[4..8], [0; 4], "it is no error");
+                    assert!(open.keys().all(|id| *id <= last), "GOAWAY excludes the streams after {last}");
+                    assert_eq!(payload[4..8], [0; 4], "GOAWAY carries no error code");
                     is_last = true;
                 }
                 _ => {}
@@ -204,7 +204,7 @@ impl Streams {
 impl Counter for Streams {
     fn count(&mut self, number: u64) {
         let mut keys: Vec<usize> = (0..KEYS).collect();
-        until("all are applied", || {
+        until("all requests are applied", || {
             for (key, body) in self.increment(&std::mem::take(&mut keys)) {
                 if body.contains(r#""outcome":"not_applied""#) {
                     keys.push(key);
@@ -255,7 +255,7 @@ impl Seeker {
         for (_, slot, home) in &mut self.keys {
             let has_it =
                 |range: &&Value| (range[0].as_u64()..=range[1].as_u64()).contains(&Some(*slot));
-            let node = &ranges.as_array().unwrap().iter().find(has_it).expect("it is served")[2];
+            let node = &ranges.as_array().unwrap().iter().find(has_it).expect("the slot is served")[2];
             *home = format!("{}:{}", node[0].as_str().unwrap(), node[1]);
         }
     }
@@ -269,7 +269,7 @@ impl Counter for Seeker {
     fn count(&mut self, number: u64) {
         for idx in 0..KEYS {
             let (key, _, mut address) = self.keys[idx].clone();
-            let reply = until("it is applied", || {
+            let reply = until("the request is applied", || {
                 let reply = self.ask(&address, &format!("INCR {key}"));
                 if is_error(&reply, "MOVED") {
                     self.refresh(&address);
@@ -295,7 +295,7 @@ fn no_request_of_a_cluster_client_fails_while_a_node_leaves() {
     assert!(clients.iter().chain([&late]).all(|client| client.has_keys_at(&c)));
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            until("nobody is let in", || TcpStream::connect(&door).err());
+            until("the listener is closed", || TcpStream::connect(&door).err());
             late.count(2);
         });
         count_while_it_leaves(&mut c, &mut clients);

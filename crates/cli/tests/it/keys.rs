@@ -34,7 +34,7 @@ impl Node {
         let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
         let address =
             lines.find_map(|line| line.unwrap().trim().strip_prefix("HTTP").map(str::to_owned));
-        let endpoint = format!("http://{}", address.expect("it says where it listens").trim());
+        let endpoint = format!("http://{}", address.expect("the node logs its address").trim());
         Self { process, endpoint }
     }
 
@@ -231,7 +231,7 @@ fn a_switch_is_off_when_the_flag_or_the_environment_says_so_whatever_the_file_sa
     std::fs::remove_file(&file).unwrap();
     let output = ringhold(&["config", "--insecure=maybe"]);
     let told = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.code() == Some(2) && told.contains("write true or false"), "{told}");
+    assert!(output.status.code() == Some(2) && told.contains("expected true or false"), "{told}");
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn nodes_of_one_machine_have_names_of_their_own_and_keep_them() {
         let flags: Vec<&str> = flags.split_whitespace().collect();
         let node = shown(&flags, &[])["node"]["value"].as_str().unwrap().to_owned();
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        node.strip_prefix(&format!("{host}-")).expect("it begins with the host").to_owned()
+        node.strip_prefix(&format!("{host}-")).expect("the name starts with the host name").to_owned()
     };
     let none = "--http unix:h,127.0.0.1:0 --resp 127.0.0.1:0 --peer 127.0.0.1:0";
     for (flags, expected) in [
@@ -252,9 +252,9 @@ fn nodes_of_one_machine_have_names_of_their_own_and_keep_them() {
     ] {
         assert_eq!(name(flags), expected, "{flags}");
     }
-    assert_ne!(name(none), name(none), "each process has its own");
+    assert_ne!(name(none), name(none), "each process gets a different name");
     let [one, other] = ["one", "other"].map(|dir| format!("{none} --data-dir {dir}"));
-    assert_eq!(name(&one), name(&one), "the directory is one node's");
+    assert_eq!(name(&one), name(&one), "the same data directory gives the same name");
     assert_ne!(name(&one), name(&other));
 }
 
@@ -325,7 +325,7 @@ fn a_node_that_is_not_there_is_told_and_no_outcome_is_made_up() {
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let (code, told) = run(&["set", "k", "v"], &format!("http://{free}"));
     assert_eq!(code, Some(1), "{told}");
-    assert!(told.contains("cannot be asked"), "{told}");
+    assert!(told.contains("request to"), "{told}");
     assert_eq!(run(&["get", "k"], "https://localhost").0, Some(1));
     // This server reads the request and closes. A write's outcome is then unknown, while a read
     // just fails.
@@ -386,13 +386,13 @@ fn a_bad_file_is_told_by_name_line_and_valid_values() {
     let path = std::env::temp_dir().join(format!("ringhold-bad-{}.toml", std::process::id()));
     let name = path.display().to_string();
     for (line, part) in [
-        ("memory = \"much\"", "write 512MiB"),
+        ("memory = \"much\"", "such as 512MiB"),
         ("memroy = \"1GiB\"", "`memory`"),
         ("threads", "line 2"),
-        ("threads = 0", "0 is not in 1..=1024"),
+        ("threads = 0", "must be between 1 and 1024"),
         ("max-connections = 0", "at least 1"),
         ("memory = true", "or a number of bytes"),
-        ("disable-command = [\"flushal\"]", "`flushal` is no command"),
+        ("disable-command = [\"flushal\"]", "unknown command `flushal`"),
     ] {
         std::fs::write(&path, format!("insecure = true\n{line}\n")).unwrap();
         for subcommand in ["serve", "config"] {
@@ -418,7 +418,7 @@ fn too_few_file_descriptors_are_told_and_survived() {
         Command::new("sh").args(["-c", &serve]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
     let warning = lines.next().unwrap().unwrap();
-    assert!(warning.contains("100 open files are allowed and 11070 are needed"), "{warning}");
+    assert!(warning.contains("the open file limit is 100, but 11000 connections need 11070"), "{warning}");
     assert!(
         warning.contains("ulimit -n 11070") && warning.contains("--max-connections"),
         "{warning}"

@@ -144,7 +144,7 @@ fn a_load_ends_when_the_server_is_gone() {
     let flags = "--protocol resp --connections 1 --keys 500 --preload --requests 9 --addr";
     let output = bench(&[&flags.split(' ').collect::<Vec<_>>()[..], &[&address]].concat());
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(!output.status.success() && text.contains("nobody listens at"), "{text}");
+    assert!(!output.status.success() && text.contains("cannot reconnect to"), "{text}");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn a_load_that_is_interrupted_reports_what_it_measured() {
         std::thread::park_timeout(Duration::from_millis(10));
         catches_it()
     });
-    assert!(catches_it, "the measured part begins");
+    assert!(catches_it, "the measurement phase starts");
     kill_process(Pid::from_child(&load), Signal::INT).unwrap();
     let mut report = String::new();
     load.stdout.take().unwrap().read_to_string(&mut report).unwrap();
@@ -190,7 +190,7 @@ fn bad_flags_are_explained() {
         ("--value-len 9-3", "ends before"),
         ("--read-share 2", "--read-share"),
         ("--key-pattern key", "%0Nd"),
-        ("--keys 1000 --key-pattern k%02d", "room for 100"),
+        ("--keys 1000 --key-pattern k%02d", "allows only 100 keys"),
         ("--protocol memcached --password x", "password"),
         ("--endpoint nowhere", "HOST:PORT"),
         ("--duration soon", "unit"),

@@ -48,7 +48,7 @@ impl Server {
         let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
         let resp =
             lines.find_map(|line| line.unwrap().trim().strip_prefix("RESP").map(str::to_owned));
-        let resp = resp.expect("it says where it listens").trim().parse().unwrap();
+        let resp = resp.expect("the node logs its address").trim().parse().unwrap();
         Self { process, resp }
     }
 
@@ -57,7 +57,7 @@ impl Server {
         let path = format!("/proc/{}/status", self.process.id());
         let text = std::fs::read_to_string(path).unwrap();
         let value = text.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-        let kib = value.expect("the kernel knows it").trim().strip_suffix(" kB").unwrap();
+        let kib = value.expect("the field exists").trim().strip_suffix(" kB").unwrap();
         kib.parse::<u64>().unwrap() * 1024
     }
 }
@@ -102,7 +102,7 @@ fn write(address: SocketAddr, keys: u64, bytes: u64, len: impl Fn(u64) -> usize)
         }
         stream.write_all(requests.as_bytes()).unwrap();
         stream.read_exact(&mut answers).unwrap();
-        assert_eq!(answers, *b"+OK\r\n".repeat(PIPELINE), "every write is done");
+        assert_eq!(answers, *b"+OK\r\n".repeat(PIPELINE), "every write succeeds");
     }
 }
 
@@ -113,8 +113,8 @@ fn check(keys: u64, len: impl Fn(u64) -> usize) {
     let (text, now) = (server.status("RssFile"), server.status("RssAnon"));
     let most = server.status("VmHWM") - text;
     let allowed = LIMIT + LIMIT * 3 / 100 + BESIDE;
-    assert!(most <= allowed, "{most} bytes at most, {now} now, {allowed} are allowed");
-    assert!(now > LIMIT * 3 / 4, "memory was full: {now} bytes");
+    assert!(most <= allowed, "peak {most} bytes, current {now}, allowed {allowed}");
+    assert!(now > LIMIT * 3 / 4, "the store should be nearly full: {now} bytes");
 }
 
 #[test]

@@ -30,7 +30,7 @@ impl Resp {
     fn reply(&mut self) -> Value {
         let mut line = String::new();
         self.0.read_line(&mut line).unwrap();
-        let line = line.strip_suffix("\r\n").expect("the connection lasts until the answer");
+        let line = line.strip_suffix("\r\n").expect("the connection stays open until the reply");
         match line.split_at(1) {
             (":", number) => number.parse::<i64>().unwrap().into(),
             ("$", "-1") => Value::Null,
