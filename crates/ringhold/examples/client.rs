@@ -3,7 +3,7 @@
 //! Start a node with `cargo run --release -- serve`, then run
 //! `cargo run -p ringhold --example client`.
 
-#![expect(clippy::print_stdout, reason = "an example talks to its reader")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::error::Error;
 use std::time::Duration;
@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
         // A missing page is built only once, however many callers request it concurrently.
         let page = client.get_or_load("page:1", || async {
-            println!("making the page");
+            println!("building the page");
             Ok::<_, std::io::Error>(Some("<h1>one</h1>"))
         });
         println!("page: {:?}", page.ttl(Duration::from_secs(60)).await?);

@@ -1,7 +1,7 @@
 //! Runs a node inside this process and serves external clients until Enter is pressed:
 //! `cargo run -p ringhold --example embed`.
 
-#![expect(clippy::print_stdout, reason = "an example talks to its reader")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::error::Error;
 

@@ -3,7 +3,7 @@
 //! Run `cargo run -p ringhold --example member`, then run the command that it prints in other
 //! terminals.
 
-#![expect(clippy::print_stdout, reason = "an example talks to its reader")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::error::Error;
 use std::time::Duration;
@@ -15,7 +15,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     runtime.block_on(async {
         let name = format!("member-{}", std::process::id());
         let node = Node::builder(&name).join(std::env::args().skip(1)).start().await?;
-        println!("start another one: cargo run -p ringhold --example member {}", node.peer());
+        println!("to add a member, run: cargo run -p ringhold --example member {}", node.peer());
 
         let client = node.client();
         let count = client.incr("members so far", 1).await?;

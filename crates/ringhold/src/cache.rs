@@ -236,41 +236,41 @@ mod tests {
 
     #[test]
     fn entries_live_until_they_are_removed_expire_or_have_to_make_room() {
-        let cache = Cache::new(16 << 20).expect("that is enough");
+        let cache = Cache::new(16 << 20).expect("the limit is valid");
         assert!(cache.is_empty() && !cache.remove("k") && cache.get("k").is_none());
-        cache.set("k", "one").expect("there is room");
-        cache.set("k", "two").expect("there is room");
+        cache.set("k", "one").expect("the entry fits");
+        cache.set("k", "two").expect("the entry fits");
         assert_eq!((cache.get("k").as_deref(), cache.len()), (Some(&b"two"[..]), 1));
         let long = vec![b'x'; 1 << 20];
-        cache.set("long", &long).expect("there is room");
+        cache.set("long", &long).expect("the entry fits");
         assert_eq!(cache.read("long", |value| value == long), Some(true));
         assert!(matches!(cache.set("k", vec![0; 4 << 20]), Err(CacheError::Entry(_))));
-        assert_eq!(cache.get("k").as_deref(), Some(&b"two"[..]), "the one before stays");
-        cache.set_for("short", "x", Duration::from_millis(20)).expect("there is room");
+        assert_eq!(cache.get("k").as_deref(), Some(&b"two"[..]), "the previous value remains");
+        cache.set_for("short", "x", Duration::from_millis(20)).expect("the entry fits");
         assert!(cache.get("short").is_some());
         while cache.get("short").is_some() {}
         cache.clear();
         assert!(cache.get("k").is_none());
         for number in 0..400_000u32 {
-            cache.set(number.to_be_bytes(), [b'v'; 100]).expect("others make room");
+            cache.set(number.to_be_bytes(), [b'v'; 100]).expect("eviction frees memory");
             assert!(cache.used_bytes() <= 16 << 20);
         }
         assert!((50_000..200_000).contains(&cache.len()), "{cache:?}");
         let kept = |number: &u32| cache.get(number.to_be_bytes()).is_some();
-        assert!((399_000..400_000).filter(kept).count() > 900, "what is new stays");
+        assert!((399_000..400_000).filter(kept).count() > 900, "recent entries survive");
         assert!(Cache::new(1000).is_err());
     }
 
     #[test]
     fn many_threads_use_it_at_once() {
-        let cache = Cache::new(16 << 20).expect("that is enough");
+        let cache = Cache::new(16 << 20).expect("the limit is valid");
         std::thread::scope(|scope| {
             for thread in 0..4u32 {
                 let cache = &cache;
                 scope.spawn(move || {
                     for number in 0..50_000u32 {
                         let key = [thread.to_be_bytes(), (number % 1000).to_be_bytes()].concat();
-                        cache.set(&key, number.to_be_bytes()).expect("there is room");
+                        cache.set(&key, number.to_be_bytes()).expect("the entry fits");
                         assert_eq!(cache.get(&key).as_deref(), Some(&number.to_be_bytes()[..]));
                         let other = [((thread + 1) % 4).to_be_bytes(), 7u32.to_be_bytes()].concat();
                         let seen = cache.read(other, |value| value.len());

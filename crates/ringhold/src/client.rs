@@ -456,7 +456,7 @@ impl Inner {
             without.take_if(|_| is_over).map_or(Poll::Pending, Poll::Ready)
         });
         timeout(left, first).await.unwrap_or_else(|_| {
-            Outcome::of(node, Err(Broken::Silence("it did not answer in time".into())))
+            Outcome::of(node, Err(Broken::Silence("timed out waiting for a response".into())))
         })
     }
 }

@@ -239,7 +239,7 @@ impl Blocks {
         let size = size_of_class(chunk.class);
         let warm = (0..WORDS).find(|&word| chunk.free[word] & !chunk.cold[word] != 0);
         let word = warm.or_else(|| (0..WORDS).find(|&word| chunk.free[word] != 0));
-        let Some(word) = word else { broken("a chunk of the list has a free block") };
+        let Some(word) = word else { broken("a listed chunk has a free block") };
         let among =
             if warm.is_some() { chunk.free[word] & !chunk.cold[word] } else { chunk.free[word] };
         let bit = among.trailing_zeros() as usize;
@@ -312,7 +312,7 @@ impl Blocks {
         let block = (address - self.base) % CHUNK_LEN / size;
         let (word, bit) = (block / 64, 1u64 << (block % 64));
         if chunk.free[word] & bit != 0 {
-            broken("a block is freed once");
+            broken("double free");
         }
         chunk.free[word] |= bit;
         chunk.free_count += 1;

@@ -119,15 +119,15 @@ impl fmt::Display for StartError {
             Self::Settings(error) => error.fmt(f),
             Self::Memory(error) => write!(f, "memory: {error}"),
             Self::Listen(error) => error.fmt(f),
-            Self::Peer(error) => write!(f, "peer: {error} with --peer"),
+            Self::Peer(error) => write!(f, "peer: {error} (see --peer)"),
             Self::Cluster(error) => error.fmt(f),
             Self::PasswordFile { path, source } => {
-                write!(f, "the password file {} cannot be read: {source}", path.display())
+                write!(f, "cannot read the password file {}: {source}", path.display())
             }
             Self::Passwords { path, source } => {
-                write!(f, "the password file {} is not valid: {source}", path.display())
+                write!(f, "invalid password file {}: {source}", path.display())
             }
-            Self::System(error) => write!(f, "the system refused what a node needs: {error}"),
+            Self::System(error) => write!(f, "cannot allocate a system resource: {error}"),
         }
     }
 }
@@ -272,7 +272,7 @@ impl Node {
     /// Returns this node's current view of its cluster.
     #[must_use]
     pub fn cluster(&self) -> ClusterSnapshot {
-        let view = self.shared.board.view().expect("a node that has started is a member");
+        let view = self.shared.board.view().expect("a started node is a cluster member");
         ClusterSnapshot::of(&view.map, view.me)
     }
 
@@ -355,10 +355,10 @@ impl Node {
     pub fn stop(mut self) {
         self.drain();
         for worker in self.workers.drain(..) {
-            assert!(worker.join().is_ok(), "workers do not panic");
+            assert!(worker.join().is_ok(), "a worker thread panicked");
         }
         if let Some(control) = self.control.take() {
-            assert!(control.join().is_ok(), "the control plane does not panic");
+            assert!(control.join().is_ok(), "the control thread panicked");
         }
         if self.cluster.is_some() {
             cluster::announce_departure(&self.shared);

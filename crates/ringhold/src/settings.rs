@@ -21,6 +21,7 @@ use ringhold_node::buffer_budget::HELD_LEN_MAX;
 use ringhold_node::state::Disabled;
 use ringhold_types::limits::{REPLICAS_MAX, VALUE_LEN_CEILING, VALUE_LEN_DEFAULT, ZONE_LEN_MAX};
 use ringhold_types::node::Weight;
+use ringhold_types::size::ByteSize;
 
 /// Minimum memory limit of a node, in bytes. With less, a shard would have too few segments.
 pub const MEMORY_MIN: u64 = 8 * 1024 * 1024;
@@ -231,13 +232,13 @@ impl Settings {
         if self.memory < MEMORY_MIN {
             return Err(SettingsError::new(
                 "memory",
-                format!("{} bytes is too little: at least 8MiB", self.memory),
+                format!("must be at least 8 MiB, got {}", ByteSize(self.memory)),
             ));
         }
         if self.threads == 0 || self.threads > 1024 {
             return Err(SettingsError::new(
                 "threads",
-                format!("{} is not in 1..=1024", self.threads),
+                format!("must be between 1 and 1024, got {}", self.threads),
             ));
         }
         if let Some(max) = self.value_len_max {
@@ -247,7 +248,10 @@ impl Settings {
                 return Err(SettingsError::new(
                     "max-value",
                     format!(
-                        "{max} bytes is not in 1..={ceiling} (512 MiB and an eighth of the memory at most)"
+                        "must be between 1 B and {} ({ceiling} bytes: the lower of 512 MiB and 1/8 \
+                         of the memory), got {}",
+                        ByteSize::from(ceiling),
+                        ByteSize::from(max)
                     ),
                 ));
             }
@@ -255,19 +259,20 @@ impl Settings {
         if self.connections_max == 0 {
             return Err(SettingsError::new(
                 "max-connections",
-                "0 would refuse every client: at least 1".to_owned(),
+                "must be at least 1".to_owned(),
             ));
         }
         if self.in_flight_len_max < IN_FLIGHT_MIN {
             return Err(SettingsError::new(
                 "max-in-flight",
-                format!("{} bytes is too little: at least 1MiB", self.in_flight_len_max),
+                format!("must be at least 1 MiB, got {}", ByteSize::from(self.in_flight_len_max)),
             ));
         }
         if let Err(name) = Disabled::of(&self.disabled_commands) {
             return Err(SettingsError::new(
                 "disable-command",
-                format!("`{name}` is no command: write names as `flushall`, without subcommands"),
+                format!("unknown command `{name}`: use a command name such as `flushall`, without a \
+                     subcommand"),
             ));
         }
         self.check_listeners()?;
@@ -279,7 +284,7 @@ impl Settings {
         if self.http.is_empty() && self.resp.is_empty() && self.resp_cluster.is_empty() {
             return Err(SettingsError::new(
                 "http",
-                "no listener is left: name an address for http or resp".to_owned(),
+                "no client listener is configured: set an address for http, resp or resp-cluster".to_owned(),
             ));
         }
         let named = |name, addresses| std::iter::repeat(name).zip(addresses);
@@ -292,7 +297,7 @@ impl Settings {
             if let Some((other, _)) = seen.iter().find(|(_, taken)| *taken == address) {
                 return Err(SettingsError::new(
                     setting,
-                    format!("{address} is taken by `{other}` already: choose another port"),
+                    format!("{address} is already used by `{other}`: choose another port"),
                 ));
             }
             seen.push((setting, address));
@@ -303,10 +308,10 @@ impl Settings {
     fn check_cluster(&self) -> Result<(), SettingsError> {
         let error = |setting, reason| Err(SettingsError::new(setting, reason));
         if let Err(invalid) = NodeName::new(&self.node) {
-            return error("node", format!("`{}` cannot be a name: {invalid}", self.node));
+            return error("node", format!("invalid name `{}`: {invalid}", self.node));
         }
         if let ListenAddress::Unix(_) = self.peer {
-            return error("peer", "other nodes need a TCP address, as 127.0.0.1:7381".to_owned());
+            return error("peer", "must be a TCP address, such as 127.0.0.1:7381".to_owned());
         }
         for (setting, is_set) in
             [("bootstrap", self.alone == Alone::Founds), ("witness", self.duty == Duty::Witness)]
@@ -314,40 +319,40 @@ impl Settings {
             if is_set && self.join.is_empty() {
                 return error(
                     setting,
-                    "name the --peer addresses of other nodes with --join".to_owned(),
+                    "requires --join with the --peer addresses of other nodes".to_owned(),
                 );
             }
         }
         if self.is_standby && self.duty == Duty::Witness {
             return error(
                 "standby",
-                "a witness never holds data: set `standby` or `witness`, not both".to_owned(),
+                "a witness never holds data: set either `standby` or `witness`, not both".to_owned(),
             );
         }
         if self.broken_log == BrokenLog::SetAside && self.data_dir.is_none() {
             return error(
                 "rejoin-empty",
-                "it is about the log in --data-dir, which is not set".to_owned(),
+                "requires --data-dir".to_owned(),
             );
         }
         let replicas = self.replicas.unwrap_or(Cluster::STANDARD.replicas);
         if !(1..=REPLICAS_MAX).contains(&replicas) {
-            return error("replicas", format!("{replicas} is not in 1..={REPLICAS_MAX}"));
+            return error("replicas", format!("must be between 1 and {REPLICAS_MAX}, got {replicas}"));
         }
         if let Some(min) = self.insync_min.filter(|min| !(1..=replicas).contains(min)) {
-            return error("min-insync", format!("{min} is not in 1..={replicas}, the replicas"));
+            return error("min-insync", format!("must be between 1 and the number of replicas ({replicas}), got {min}"));
         }
         if Weight::from_f64(self.weight).is_none() {
-            return error("weight", format!("{} is not in 0.01..=100", self.weight));
+            return error("weight", format!("must be between 0.01 and 100, got {}", self.weight));
         }
         if self.zone.len() > ZONE_LEN_MAX {
-            return error("zone", format!("{} bytes is over {ZONE_LEN_MAX}", self.zone.len()));
+            return error("zone", format!("must be at most {ZONE_LEN_MAX} bytes long, got {}", self.zone.len()));
         }
         let announced = self.announce_peer.iter().map(|address| ("announce-peer", address));
         for (setting, address) in announced.chain(self.join.iter().map(|it| ("join", it))) {
             let port = address.rsplit_once(':').and_then(|(_, port)| port.parse::<u16>().ok());
             if port.is_none_or(|port| port == 0) || address.len() > ADDRESS_LEN_MAX {
-                return error(setting, format!("`{address}` is not HOST:PORT"));
+                return error(setting, format!("invalid address `{address}`: expected HOST:PORT"));
             }
         }
         Ok(())
@@ -361,8 +366,9 @@ impl Settings {
             return Err(SettingsError::new(
                 "peer",
                 format!(
-                    "{} can be reached from other machines, and who reaches it can read and change everything: add \
-                     --secret-file FILE, the same on all nodes, or --insecure if the network itself is trusted",
+                    "{} is reachable from other machines, and anyone who connects to it could \
+                     read and change all data: add --secret-file FILE with the same secret on all \
+                     nodes, or --insecure on a trusted network",
                     self.peer
                 ),
             ));
@@ -377,8 +383,8 @@ impl Settings {
                 return Err(SettingsError::new(
                     setting,
                     format!(
-                        "{exposed} can be reached from other machines and no password is set: add --password-file FILE, \
-                         or --insecure if the network itself is trusted"
+                        "{exposed} is reachable from other machines and no password is set: add \
+                         --password-file FILE, or --insecure on a trusted network"
                     ),
                 ));
             }

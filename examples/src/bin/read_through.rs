@@ -23,15 +23,15 @@ async fn main() -> Result<(), Box<dyn Error>> {
         let key = format!("user:{id}");
         let database = Arc::clone(&database);
         let ask = move || async move {
-            println!("the database is asked for user {id}");
+            println!("querying the database for user {id}");
             let ask = move || {
-                let database = database.lock().expect("nobody panics");
+                let database = database.lock().expect("the lock is not poisoned");
                 database.query_one("SELECT name FROM users WHERE id = ?", [id], |row| row.get::<_, String>(0))
             };
-            tokio::task::spawn_blocking(ask).await.expect("it does not panic").map(Some)
+            tokio::task::spawn_blocking(ask).await.expect("the query does not panic").map(Some)
         };
         let name = client.get_or_load(&key, ask).ttl(Duration::from_secs(60)).await?;
-        println!("user {id} is {:?}", name.expect("there is one"));
+        println!("user {id} is {:?}", name.expect("the user exists"));
     }
     node.leave(Duration::ZERO).await;
     Ok(())

@@ -246,7 +246,7 @@ impl ClientBuilder {
                     }
                     why
                 }
-                Err(_) => "it does not answer".to_owned(),
+                Err(_) => "timed out waiting for a response".to_owned(),
             };
             tried.push(Tried { node: seed.authority.to_string(), why });
         }
@@ -291,7 +291,7 @@ impl ClientBuilder {
         if is_sendable(address) && password.is_none_or(is_sendable) {
             return Ok(Link::new(address, password));
         }
-        let why = "an address, or the password, has characters that none can have".to_owned();
+        let why = "the address or the password contains a character that is not printable ASCII".to_owned();
         Err(Tried { node: node.to_owned(), why })
     }
 

@@ -143,7 +143,7 @@ impl Pipe {
     /// Creates a closed connection. While requests are pending, its timer ticks every `2^beat_log2`
     /// nanoseconds to detect late responses.
     pub(super) fn new(beat_log2: u32) -> Self {
-        let state = State { ended: Some("it is not open".into()), ..State::default() };
+        let state = State { ended: Some("the connection is not open".into()), ..State::default() };
         Self { state: Arc::new(Mutex::new(state)), beat_log2 }
     }
 
@@ -274,7 +274,7 @@ impl Drop for Shared {
     /// requests fail instead of hanging.
     fn drop(&mut self) {
         // Requests that the task never picked up were not sent.
-        self.end(VecDeque::new(), (0, &"the connection's runtime has ended".into()));
+        self.end(VecDeque::new(), (0, &"the connection's runtime has shut down".into()));
     }
 }
 
@@ -286,7 +286,7 @@ pub(super) async fn connect(authority: &str) -> Result<TcpStream, Arc<str>> {
             Err(error) => Err(error.to_string().into()),
         },
         Ok(Err(error)) => Err(error.to_string().into()),
-        Err(_) => Err(format!("no connection within {} s", CONNECT_TIMEOUT.as_secs()).into()),
+        Err(_) => Err(format!("connection timed out after {} s", CONNECT_TIMEOUT.as_secs()).into()),
     }
 }
 
@@ -318,7 +318,7 @@ pub(super) enum End {
 
 impl End {
     pub(super) fn unasked() -> Self {
-        Self::Broken("the node answers what nobody asked".into())
+        Self::Broken("the node sent an unexpected response".into())
     }
 }
 
@@ -396,7 +396,7 @@ impl Task {
             return Ok(true);
         }
         if state.is_left && self.waiting.iter().all(|waiter| waiter.reply.is_left()) {
-            return Err(End::Broken("it is no longer needed".into()));
+            return Err(End::Broken("the connection is no longer needed".into()));
         }
         if !is_new {
             state.waker = Some(context.waker().clone());
@@ -459,7 +459,7 @@ impl Task {
                 // Only RESP gets here, because it decodes a large value once it is complete. An
                 // HTTP head always fits, and bodies are consumed incrementally.
                 if self.end >= INPUT_LEN_MAX {
-                    return Err(End::Broken("an answer does not end".into()));
+                    return Err(End::Broken("the response is too large".into()));
                 }
                 self.input.resize((2 * self.end).min(INPUT_LEN_MAX), 0);
             }
@@ -515,7 +515,7 @@ impl Task {
             self.silent = if self.waiting.is_empty() { 0 } else { self.silent + 1 };
             say_late(&mut self.waiting);
             if self.silent >= SILENT_BEATS {
-                let why = format!("the node was silent for {:.0?}", self.beat * SILENT_BEATS);
+                let why = format!("the node was unresponsive for {:.0?}", self.beat * SILENT_BEATS);
                 return Err(End::Broken(why.into()));
             }
         }
@@ -547,7 +547,7 @@ impl Future for Task {
         let waiting = std::mem::take(&mut task.waiting);
         match ended {
             End::Parted => {
-                task.shared.end(waiting, (0, &"the node closes its connections".into()));
+                task.shared.end(waiting, (0, &"the node is closing its connections".into()));
             }
             End::Broken(why) => task.shared.end(waiting, (task.sent, &why)),
         }

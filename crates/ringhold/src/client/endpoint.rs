@@ -14,7 +14,7 @@ use crate::http::Local;
 
 /// The error text for a node that has no RESP address.
 const NO_RESP: &str =
-    "the map has no address of it for RESP, which Transport::Resp needs: start it with --resp";
+    "the node has no RESP address, which Transport::Resp requires: start it with --resp";
 
 /// The client's access to one node.
 pub(super) struct Link {
@@ -87,7 +87,7 @@ impl Link {
             Language::Http { .. } => why,
             Language::Resp { .. } => {
                 let address = &lane.authority;
-                format!("RESP at {address}, which has to be open for Transport::Resp: {why}").into()
+                format!("cannot reach RESP at {address}, which Transport::Resp requires: {why}").into()
             }
         })
     }
@@ -110,7 +110,7 @@ impl Link {
             return Err(local::STOPPED.into());
         }
         if local.under_way() >= local::UNDER_WAY_MAX {
-            return Err("too many requests wait in this process".into());
+            return Err("too many requests in flight to the in-process node".into());
         }
         let reply = local::ask(local, request, self.fields(), patience);
         Ok(Sent { reply, pipe: None })

@@ -83,10 +83,10 @@ impl fmt::Display for ClientError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable { tried } if tried.is_empty() => {
-                f.write_str("no node can be asked: no address was given")
+                f.write_str("no node is reachable: no address was given")
             }
             Self::Unreachable { tried } => {
-                f.write_str("no node can be asked")?;
+                f.write_str("no node is reachable")?;
                 for (idx, Tried { node, why }) in tried.iter().enumerate() {
                     write!(f, "{} {node}: {why}", if idx == 0 { ":" } else { ";" })?;
                 }
@@ -97,12 +97,12 @@ impl fmt::Display for ClientError {
             }
             Self::Refused(Problem { code, detail, .. }) => write!(f, "refused: {code}: {detail}"),
             Self::Unknown { node, why } => {
-                write!(f, "the write may have been done: {node} did not answer: {why}")
+                write!(f, "the write may or may not have been applied: no result from {node}: {why}")
             }
-            Self::TimedOut { after } => write!(f, "no answer within {after:?}"),
-            Self::Value { why } => write!(f, "the value: {why}"),
+            Self::TimedOut { after } => write!(f, "timed out after {after:?}"),
+            Self::Value { why } => write!(f, "invalid value: {why}"),
             Self::Incompatible { node, why } => {
-                write!(f, "{node} answers as no node of this version does: {why}")
+                write!(f, "incompatible response from {node}, which may run another version: {why}")
             }
         }
     }

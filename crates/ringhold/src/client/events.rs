@@ -150,10 +150,10 @@ impl Stream {
         last: &mut Option<String>,
     ) -> Result<(), Arc<str>> {
         let readable = timeout(SILENCE_MAX, self.tcp.readable()).await;
-        readable.map_err(|_| "it says nothing any more")?.map_err(told)?;
+        readable.map_err(|_| "timed out waiting for events")?.map_err(told)?;
         let mut bytes = [0; 4096];
         match self.tcp.try_read(&mut bytes) {
-            Ok(0) => return Err("it closed the connection".into()),
+            Ok(0) => return Err("the node closed the connection".into()),
             Ok(len) => self.input.extend_from_slice(&bytes[..len]),
             Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(told(error)),
@@ -162,7 +162,7 @@ impl Stream {
             let head = Decoder::new().decode(&self.input, Asked::Other).map_err(told)?;
             let Some(head) = head else { return self.check() };
             if head.status != 200 {
-                return Err(format!("it answers with status {}", head.status).into());
+                return Err(format!("unexpected HTTP status {}", head.status).into());
             }
             let (body, len) = (Body::new(head.framing), head.bytes.len());
             self.body = Some(body);
@@ -176,7 +176,7 @@ impl Stream {
             let (used, is_last) = (piece.used, piece.is_last);
             self.input.drain(..used);
             if is_last {
-                return Err("it tells no more events".into());
+                return Err("the node ended the event stream".into());
             }
             if used == 0 {
                 break;
@@ -199,12 +199,12 @@ impl Stream {
 
     fn check(&self) -> Result<(), Arc<str>> {
         let is_long = self.input.len().max(self.text.len()) > EVENT_LEN_MAX;
-        if is_long { Err("it sends an event that does not end".into()) } else { Ok(()) }
+        if is_long { Err("an event is too large".into()) } else { Ok(()) }
     }
 }
 
 /// Converts an error to a message.
-#[expect(clippy::needless_pass_by_value, reason = "it is given to `map_err`")]
+#[expect(clippy::needless_pass_by_value, reason = "passed to `map_err`")]
 fn told(error: impl ToString) -> Arc<str> {
     error.to_string().into()
 }

@@ -59,8 +59,8 @@ impl<E> Clone for LoadError<E> {
 impl<E: fmt::Display> fmt::Display for LoadError<E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Load(error) => write!(f, "the value cannot be loaded: {error}"),
-            Self::Cache(error) => write!(f, "the cache: {error}"),
+            Self::Load(error) => write!(f, "failed to load the value: {error}"),
+            Self::Cache(error) => write!(f, "cache error: {error}"),
         }
     }
 }

@@ -128,7 +128,7 @@ fn time(out: &mut Vec<u8>, name: &str, time: Option<Duration>) {
 }
 
 fn text(out: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
-    out.write_fmt(text).expect("a vector takes all bytes");
+    out.write_fmt(text).expect("writing to a Vec cannot fail");
 }
 
 /// A response whose body is incomplete.
@@ -167,7 +167,7 @@ impl HttpDecoder {
         if let Some(partial) = &mut self.partial {
             let piece = partial.body.decode(bytes)?;
             if partial.content.len() + piece.content.len() > BODY_LEN_MAX {
-                return Err(End::Broken("the body of an answer does not end".into()));
+                return Err(End::Broken("the response body is too large".into()));
             }
             partial.content.extend_from_slice(piece.content);
             let end = if piece.is_last { self.partial.take().map(Partial::end) } else { None };

@@ -9,7 +9,7 @@ use super::{Client, ClientError};
 
 /// A pending increment. It runs when awaited. See [`Client::incr`].
 #[derive(Debug)]
-#[must_use = "nothing is added before it is awaited"]
+#[must_use = "the counter is not changed until this is awaited"]
 pub struct Incr<'a> {
     pub(super) client: &'a Client,
     pub(super) key: &'a [u8],
@@ -37,7 +37,7 @@ impl Incr<'_> {
         let request = Request::on(&client.path, key, Ask::Add { by, initial, ttl });
         let answer = done(client.inner.exchange(&request).await?)?;
         let sum = std::str::from_utf8(&answer.body).ok().and_then(|text| text.parse().ok());
-        sum.ok_or_else(|| ClientError::Value { why: "the sum cannot be read".to_owned() })
+        sum.ok_or_else(|| ClientError::Value { why: "the response is not an integer".to_owned() })
     }
 }
 

@@ -65,7 +65,7 @@ impl Keys<'_> {
         if answer.status != 200 {
             return Err(refused(&answer));
         }
-        let wrong = || ClientError::Value { why: "the list of keys cannot be read".to_owned() };
+        let wrong = || ClientError::Value { why: "invalid key listing in the response".to_owned() };
         let page: Value = serde_json::from_slice(&answer.body).map_err(|_| wrong())?;
         let key = |key: &Value| bytes_of(key["key"].as_str(), key["key_b64"].as_str());
         let keys: Option<Vec<_>> =

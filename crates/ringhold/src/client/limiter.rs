@@ -78,7 +78,7 @@ mod tests {
     #[test]
     fn no_more_than_the_most_are_under_way_and_the_next_takes_the_place_of_one() {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
-        let runtime = runtime.expect("there are timers");
+        let runtime = runtime.expect("the runtime starts");
         let _entered = runtime.enter();
         let turns = Turns::new();
         let mut context = Context::from_waker(Waker::noop());
@@ -90,12 +90,12 @@ mod tests {
         assert_eq!(all.len(), MOST);
         for idx in [0, MOST - 2] {
             drop(all.swap_remove(idx));
-            all.push(next().expect("one is gone"));
+            all.push(next().expect("a permit was released"));
             assert!(next().is_none());
         }
         assert!(
             runtime.block_on(turns.next(Duration::from_millis(1))).is_none(),
-            "the time is over"
+            "the wait times out"
         );
     }
 }

@@ -114,7 +114,7 @@ fn read(Answered { bytes, large }: Answered, kind: Kind) -> Result<Answer, Broke
     let broken = |why: &str| Broken::Silence(why.into());
     let head = Decoder::new().decode(&bytes, Asked::Other);
     let head = head.map_err(|error| broken(&error.to_string()))?;
-    let head = head.ok_or_else(|| broken("the node did not answer"))?;
+    let head = head.ok_or_else(|| broken("the node produced no response"))?;
     let (mut answer, mut at) = (answer_of(&head, kind), head.bytes.len());
     if large.is_empty() {
         answer.body = Bytes::from(bytes).slice(at..);

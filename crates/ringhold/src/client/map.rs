@@ -102,7 +102,7 @@ fn routes_of(
             links.push(Arc::clone(seed));
         }
     }
-    let count = u16::try_from(links.len()).map_err(|_| "there are too many nodes")?;
+    let count = u16::try_from(links.len()).map_err(|_| "the map has too many nodes")?;
     let position = |id: &Value| {
         let found = id.as_u64().and_then(|id| ids.iter().position(|one| *one == id))?;
         u16::try_from(found).ok().map(NodeIdx)
@@ -118,7 +118,7 @@ fn routes_of(
                 owners
             };
             let packed = map["packed"]["slots"].as_str().and_then(|it| STANDARD.decode(it).ok());
-            let packed = packed.ok_or("the slots of the map cannot be read")?;
+            let packed = packed.ok_or("the map's slot table is invalid")?;
             let group_of = packed.chunks_exact(2).map(|it| u16::from_be_bytes([it[0], it[1]]));
             Table::new(count, groups.iter().map(owners).collect(), group_of.collect())
                 .map_err(|error| error.to_string())?

@@ -88,7 +88,7 @@ impl Future for &mut Reply {
                 }
                 // A sender is dropped without sending only when the runtime shuts down.
                 Poll::Ready(Err(_)) => {
-                    let why = "the client's runtime has ended".into();
+                    let why = "the client's runtime has shut down".into();
                     return Poll::Ready(Event::Over(Err(Broken::Silence(why))));
                 }
             }

@@ -128,7 +128,7 @@ impl Lane {
         match self.ask_at(pipe, request, (patience, FULL)) {
             Ok(reply) => Ok(Sent { reply, pipe: None }),
             Err(NotSent::Ended(why)) => Err(why),
-            Err(NotSent::Busy) => Err("too many requests wait for this node".into()),
+            Err(NotSent::Busy) => Err("too many requests in flight to this node".into()),
         }
     }
 

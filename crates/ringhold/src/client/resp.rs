@@ -66,7 +66,7 @@ pub(super) fn encode(request: &Request<'_>, out: &mut Vec<u8>) {
         Ask::Add { initial: 0, ttl: None, .. } => b"INCRBY",
         Ask::Add { .. } => b"EXINCRBY",
         Ask::Touch(_) => b"PEXPIRE",
-        Ask::Other(_) | Ask::ValueAndHeat => unreachable!("it goes over HTTP"),
+        Ask::Other(_) | Ask::ValueAndHeat => unreachable!("these requests are sent over HTTP"),
     };
     let mut words = Words::from_iter([Word::Bytes(name), Word::Bytes(key)]);
     match request.ask {

@@ -20,7 +20,7 @@ pub enum Conditional {}
 
 /// A pending write. It runs when awaited. See [`Client::set`].
 #[derive(Debug)]
-#[must_use = "nothing is stored before it is awaited"]
+#[must_use = "nothing is stored until this is awaited"]
 pub struct Set<'a, If = Always> {
     pub(super) client: &'a Client,
     pub(super) key: &'a [u8],

@@ -1,6 +1,6 @@
 //! The allocator's system calls: reserving addresses, enabling access, advising huge pages and
 //! releasing memory.
-#![expect(unsafe_code, reason = "mapping memory and giving it back are calls of the system")]
+#![expect(unsafe_code, reason = "mapping and releasing memory requires unsafe system calls")]
 
 use rustix::mm::{Advice, MapFlags, MprotectFlags, ProtFlags, madvise, mmap_anonymous, mprotect};
 use rustix::process::{Resource, getrlimit};

@@ -23,7 +23,7 @@ fn layout(len: usize) -> Layout {
 
 fn draw(prng: &mut Prng, count: usize) -> usize {
     let count = u64::try_from(count).expect("a small number");
-    usize::try_from(prng.below(count)).expect("it is below a usize")
+    usize::try_from(prng.below(count)).expect("the number fits a usize")
 }
 
 /// An allocation with a marker byte in every page, to detect overlaps.
@@ -68,7 +68,7 @@ impl Block {
             let byte = start.wrapping_add(at);
             if at < self.len && (at.is_multiple_of(STEP) || at == self.len - 1) {
                 // SAFETY: the byte lies within the block.
-                assert_eq!(unsafe { byte.read() }, self.mark, "what was there is there");
+                assert_eq!(unsafe { byte.read() }, self.mark, "the contents are preserved");
             }
             // SAFETY: the byte lies within the block.
             unsafe { byte.write(self.mark) };
@@ -80,7 +80,7 @@ impl Block {
         for at in (0..self.len).step_by(STEP).chain([self.len - 1]) {
             let byte = self.start.wrapping_add(at);
             // SAFETY: the byte lies within the block.
-            assert_eq!(unsafe { byte.read() }, self.mark, "nobody else wrote there");
+            assert_eq!(unsafe { byte.read() }, self.mark, "no other block overlaps this one");
         }
         // SAFETY: the block was allocated with this layout.
         unsafe { BlockAllocator.dealloc(self.start, layout(self.len)) };
@@ -143,18 +143,18 @@ fn blocks_never_overlap_and_free_memory_is_bounded() {
             let idx = draw(&mut prng, blocks.len());
             blocks.swap_remove(idx).end();
         }
-        let state = BLOCKS.lock().expect("nothing panicked");
+        let state = BLOCKS.lock().expect("the lock is not poisoned");
         let warm = state.warm;
-        assert!(warm <= WARM_MAX, "{warm} bytes of free blocks keep their memory");
+        assert!(warm <= WARM_MAX, "{warm} bytes of free blocks are resident");
         if step % 100 == 0 {
-            assert_eq!(warm_spares(&state), state.spare_warm, "those that keep it are counted");
+            assert_eq!(warm_spares(&state), state.spare_warm, "the count of resident spare chunks is correct");
             assert!(state.spare_warm <= SPARE_WARM_MAX);
         }
     }
-    let (most, chunks) = (blocks.len(), BLOCKS.lock().expect("nothing panicked").used);
+    let (most, chunks) = (blocks.len(), BLOCKS.lock().expect("the lock is not poisoned").used);
     assert!(most > 100 && chunks > 1);
     blocks.into_iter().for_each(Block::end);
-    let state = BLOCKS.lock().expect("nothing panicked");
+    let state = BLOCKS.lock().expect("the lock is not poisoned");
     assert_eq!((state.warm, state.heads), (0, [0; super::CLASSES]), "all chunks are spare");
     assert!(state.spare > 0 && state.base.is_multiple_of(CHUNK_LEN));
 }
@@ -166,11 +166,11 @@ fn free_memory_that_nobody_asks_for_is_given_back() {
     let kept = Block::new(LARGEST, 9);
     blocks.into_iter().for_each(Block::end);
     let warm = || {
-        let state = BLOCKS.lock().expect("nothing panicked");
+        let state = BLOCKS.lock().expect("the lock is not poisoned");
         let chunk = &state.chunks[state.number(kept.start.addr())];
         (chunk.free[0] & !chunk.cold[0]).count_ones()
     };
-    assert!(warm() > 0, "it is kept for who asks next");
+    assert!(warm() > 0, "freed blocks stay warm for reuse");
     // The first call releases nothing, because the blocks were in use since the previous call.
     assert!((0..100).any(|_| {
         super::cool();
@@ -185,7 +185,7 @@ fn there_are_no_blocks_where_pages_are_longer_than_they_are() {
     // Releasing one block would also release its neighbors.
     assert_eq!(system::room(2 * STEP), None);
     assert_eq!(system::room(64 << 10), None);
-    let (base, chunks) = system::room(STEP).expect("there are addresses");
+    let (base, chunks) = system::room(STEP).expect("address space is available");
     assert!(base.is_multiple_of(CHUNK_LEN) && chunks > 1);
 }
 
@@ -194,9 +194,9 @@ fn there_are_no_blocks_where_pages_are_longer_than_they_are() {
 fn room_that_is_not_used_yet_has_no_access() {
     let _alone = alone();
     let block = Block::new(STEP, 1);
-    let state = BLOCKS.lock().expect("nothing panicked");
+    let state = BLOCKS.lock().expect("the lock is not poisoned");
     let unused = state.base + state.used * CHUNK_LEN..state.base + state.room * CHUNK_LEN;
-    let maps = std::fs::read_to_string("/proc/self/maps").expect("the kernel tells");
+    let maps = std::fs::read_to_string("/proc/self/maps").expect("procfs is readable");
     drop(state);
     let mut closed = 0;
     for line in maps.lines() {
@@ -210,15 +210,15 @@ fn room_that_is_not_used_yet_has_no_access() {
             closed += inside;
         }
     }
-    assert_eq!(closed, unused.len(), "all of it is mapped");
+    assert_eq!(closed, unused.len(), "the whole unused range is reserved");
     block.end();
 }
 
 /// Returns the process's resident size, in bytes.
 #[cfg(target_os = "linux")]
 fn resident() -> usize {
-    let text = std::fs::read_to_string("/proc/self/statm").expect("the kernel tells");
-    let pages = text.split(' ').nth(1).expect("the second is what is resident");
+    let text = std::fs::read_to_string("/proc/self/statm").expect("procfs is readable");
+    let pages = text.split(' ').nth(1).expect("the second field is the resident size");
     pages.parse::<usize>().expect("a number") * system::page_len()
 }
 
@@ -240,8 +240,8 @@ fn memory_that_the_system_zeroes_or_moves_is_not_touched() {
     let grown = resident();
     // SAFETY: the block was reallocated to this length.
     unsafe { BlockAllocator.dealloc(start, layout(2 * LEN)) };
-    assert!(zeroed < before + LEN / 2, "{before} bytes before, {zeroed} with what was zeroed");
-    assert!(grown < before + LEN / 2, "{before} bytes before, {grown} with what was grown");
+    assert!(zeroed < before + LEN / 2, "{before} bytes resident before, {zeroed} after alloc_zeroed");
+    assert!(grown < before + LEN / 2, "{before} bytes resident before, {grown} after realloc");
 }
 
 /// Returns whether the page at `address` is resident (`proc_pid_pagemap(5)`).
@@ -249,10 +249,10 @@ fn memory_that_the_system_zeroes_or_moves_is_not_touched() {
 fn is_present(address: usize) -> bool {
     use std::os::unix::fs::FileExt;
 
-    let map = std::fs::File::open("/proc/self/pagemap").expect("the kernel tells");
+    let map = std::fs::File::open("/proc/self/pagemap").expect("procfs is readable");
     let mut row = [0; 8];
     map.read_exact_at(&mut row, (address / STEP * size_of::<u64>()) as u64)
-        .expect("a page has a row");
+        .expect("every page has an entry");
     u64::from_ne_bytes(row) >> 63 == 1
 }
 
@@ -262,14 +262,14 @@ fn memory_is_there_before_it_is_written_while_the_engine_grows_and_goes_when_tha
     use super::{lock, prefault};
 
     static OWN: Mutex<Blocks> = Mutex::new(Blocks::NONE);
-    let class = class_of(LARGEST).expect("it is a size of blocks");
+    let class = class_of(LARGEST).expect("the size has a class");
     // Allocates all blocks of one chunk and returns the address of the last.
     let fill = || (0..CHUNK_LEN / LARGEST).fold(0, |_, _| lock(&OWN).take(class).expect("room"));
     for _ in 0..=prefault::ASKED_MIN {
-        assert!(!prefault::prepare(&OWN, 0), "it does not grow fast yet");
+        assert!(!prefault::prepare(&OWN, 0), "growth is not fast yet");
         assert!(!is_present(fill()));
     }
-    assert!(!prefault::prepare(&OWN, 5 * CHUNK_LEN), "a small engine would take more than it has");
+    assert!(!prefault::prepare(&OWN, 5 * CHUNK_LEN), "a small engine would exceed its limit");
     let made = std::iter::repeat_with(|| prefault::prepare(&OWN, 0)).take_while(|is_made| *is_made);
     assert_eq!(made.count(), prefault::READY_MAX);
     let taken = fill();
@@ -277,25 +277,25 @@ fn memory_is_there_before_it_is_written_while_the_engine_grows_and_goes_when_tha
 
     let waiting = taken - CHUNK_LEN;
     prefault::cool(&OWN);
-    assert!(is_present(waiting), "one was asked for since the call before");
-    assert!(prefault::prepare(&OWN, 0), "it may still be growing");
+    assert!(is_present(waiting), "a chunk was requested since the previous call");
+    assert!(prefault::prepare(&OWN, 0), "the engine may still be growing");
     prefault::cool(&OWN);
     assert!(!prefault::prepare(&OWN, 0));
     assert!(!is_present(waiting) && is_present(taken));
-    assert_eq!(fill(), waiting, "it is a spare one");
+    assert_eq!(fill(), waiting, "the released chunk is reused as a spare");
 }
 
 /// Returns whether huge pages are advised at `address` (the `hg` flag in `proc_pid_smaps(5)`).
 #[cfg(target_os = "linux")]
 fn wants_huge(address: usize) -> bool {
-    let maps = std::fs::read_to_string("/proc/self/smaps").expect("the kernel tells");
+    let maps = std::fs::read_to_string("/proc/self/smaps").expect("procfs is readable");
     let has_it = |line: &str| {
         let (start, end) = line.split_once(' ')?.0.split_once('-')?;
         let [start, end] = [start, end].map(|digits| usize::from_str_radix(digits, 16).ok());
         Some((start?..end?).contains(&address))
     };
     let mut lines = maps.lines().skip_while(|line| has_it(line) != Some(true));
-    let flags = lines.find_map(|line| line.strip_prefix("VmFlags:")).expect("it is mapped");
+    let flags = lines.find_map(|line| line.strip_prefix("VmFlags:")).expect("the address is mapped");
     flags.split(' ').any(|flag| flag == "hg")
 }
 
@@ -307,7 +307,7 @@ fn a_chunk_that_has_lost_memory_is_a_huge_page_again_once_it_stays_full() {
     static OWN: Mutex<Blocks> = Mutex::new(Blocks::NONE);
     let mut all = lock(&OWN);
     let has_huge_pages = std::path::Path::new("/sys/kernel/mm/transparent_hugepage").exists();
-    let class = class_of(LARGEST).expect("it is a size of blocks");
+    let class = class_of(LARGEST).expect("the size has a class");
     let last = (0..CHUNK_LEN / LARGEST).fold(0, |_, _| all.take(class).expect("room"));
     let is_mended = |all: &mut Blocks| {
         all.mend();
@@ -315,7 +315,7 @@ fn a_chunk_that_has_lost_memory_is_a_huge_page_again_once_it_stays_full() {
         assert_eq!(wants_huge(last), has_huge_pages && is_huge);
         is_huge
     };
-    assert!(is_mended(&mut all), "the first one of a size is, too");
+    assert!(is_mended(&mut all), "a size's first chunk also gets a huge page once full");
 
     // Simulates freeing a block beyond the warm limit.
     let lose = |all: &mut Blocks| {
@@ -324,10 +324,10 @@ fn a_chunk_that_has_lost_memory_is_a_huge_page_again_once_it_stays_full() {
         assert_eq!(all.give(last, true), None);
     };
     lose(&mut all);
-    assert!(!(0..3).any(|_| is_mended(&mut all)), "the system would fill what was given back");
+    assert!(!(0..3).any(|_| is_mended(&mut all)), "a huge page would make the released block resident again");
     assert_eq!(all.take(class), Some(last));
     lose(&mut all);
     assert_eq!(all.take(class), Some(last));
-    assert!(!is_mended(&mut all), "it may lose more");
+    assert!(!is_mended(&mut all), "the chunk may still be shrinking");
     assert!(is_mended(&mut all));
 }

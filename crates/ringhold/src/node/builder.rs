@@ -14,7 +14,7 @@ const MEMORY: u64 = 256 << 20;
 
 /// A builder for an in-process node. See [`Node::builder`].
 #[derive(Clone, Debug)]
-#[must_use = "it is started with `start`"]
+#[must_use = "call `start` to start the node"]
 pub struct NodeBuilder {
     settings: Settings,
 }

@@ -14,23 +14,23 @@ fn allocations(
 ) -> u64 {
     let settings = Settings::defaults(128 << 20, 1, "test");
     let config = EngineConfig { limit: settings.memory, cores: 1, value_len_max: None };
-    let geometry = Geometry::new(&config).expect("it can be divided");
+    let geometry = Geometry::new(&config).expect("the memory settings are valid");
     let state = state(&settings, (Passwords::default(), geometry), (0, 1));
-    let shared = Arc::new(shared(&settings, state.expect("there are random numbers")));
+    let shared = Arc::new(shared(&settings, state.expect("random bytes are available")));
     let bound = bind(&ListenAddress::loopback(0), 1).expect("a port is free");
-    let ListenAddress::Tcp(address) = bound.address else { panic!("it is a port") };
-    let (control, control_thread) = Control::start(Arc::clone(&shared)).expect("it starts");
-    let poll = Poll::new().expect("there are event queues");
-    let mailbox = Arc::new(Mailbox::new(&poll).expect("it has a bell"));
+    let ListenAddress::Tcp(address) = bound.address else { panic!("the address is a TCP address") };
+    let (control, control_thread) = Control::start(Arc::clone(&shared)).expect("the control thread starts");
+    let poll = Poll::new().expect("an event queue is available");
+    let mailbox = Arc::new(Mailbox::new(&poll).expect("a waker is available"));
     let listeners = bound.sockets.into_iter().map(|socket| (socket, speaks)).collect();
     let doors = (Arc::clone(&mailbox), control);
-    let worker = Worker::new(0, poll, listeners, doors, shared).expect("it can listen");
-    let clients = (0..clients).map(|_| TcpStream::connect(address).expect("it is listened on"));
+    let worker = Worker::new(0, poll, listeners, doors, shared).expect("the worker registers its listeners");
+    let clients = (0..clients).map(|_| TcpStream::connect(address).expect("the worker is listening"));
     let mut clients: Vec<TcpStream> = clients.collect();
     for client in &mut clients {
-        client.set_read_timeout(Some(Duration::from_secs(60))).expect("it is a socket");
+        client.set_read_timeout(Some(Duration::from_secs(60))).expect("the timeout is valid");
         // Write before the worker starts, so that it sees all requests in one batch.
-        client.write_all(first.as_bytes()).expect("it is open");
+        client.write_all(first.as_bytes()).expect("the connection is open");
     }
     let mut counted = None;
     std::thread::scope(|scope| {
@@ -38,12 +38,12 @@ fn allocations(
             let mut answer = [0; 1024];
             for time in 0..=times {
                 for client in &mut clients {
-                    let len = client.read(&mut answer).expect("it is answered");
-                    let status = answer[..len].first_chunk().expect("an answer");
+                    let len = client.read(&mut answer).expect("the worker replies");
+                    let status = answer[..len].first_chunk().expect("the reply is not empty");
                     assert!(matches!(status, b"+OK\r" | b"$100" | b"HTTP"), "{status:?}");
                 }
                 for client in clients.iter_mut().filter(|_| time < times) {
-                    client.write_all(request.as_bytes()).expect("it is open");
+                    client.write_all(request.as_bytes()).expect("the connection is open");
                 }
             }
             drop(std::mem::take(&mut clients));
@@ -52,7 +52,7 @@ fn allocations(
         counted = Some(allocation_counter::measure(|| worker.run()));
     });
     control_thread.join().expect("the control plane does not panic");
-    counted.expect("it ran").count_total
+    counted.expect("the worker ran").count_total
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn a_worker_allocates_nothing_for_a_get_or_a_set_in_place() {
         for clients in [1, 40] {
             let few = allocations((speaks, clients), (first, request), 1_000 / clients);
             let many = allocations((speaks, clients), (first, request), 11_000 / clients);
-            assert!(few > 0, "what is measured can be seen");
+            assert!(few > 0, "the counter sees the worker's allocations");
             // Periodic work allocates a little every second, regardless of the requests.
             assert!(many < few + 1_000, "{few} and {many}: {clients} × {request}");
         }
@@ -90,7 +90,7 @@ fn a_node_whose_worker_hangs_loses_its_slots_and_says_why() {
             (vec![free.clone()], vec![], vec![]);
         settings.peer = free;
         settings.join = join.iter().map(|node| node.peer().to_string()).collect();
-        Node::start(&settings).expect("it starts")
+        Node::start(&settings).expect("the node starts")
     };
     let first = start("a", None);
     let second = start("b", Some(&first));

@@ -44,16 +44,17 @@ impl FromStr for ListenAddress {
     fn from_str(text: &str) -> Result<Self, String> {
         if let Some(path) = text.strip_prefix("unix:") {
             if path.is_empty() {
-                return Err("`unix:` needs a path, as in unix:/run/ringhold.sock".to_owned());
+                return Err("`unix:` requires a path, such as unix:/run/ringhold.sock".to_owned());
             }
             return Ok(Self::Unix(PathBuf::from(path)));
         }
         let valid =
-            "write ADDRESS:PORT, as in 127.0.0.1:7380, [::1]:7380 or 0.0.0.0:7380, or unix:PATH";
+            "expected ADDRESS:PORT, such as 127.0.0.1:7380, [::1]:7380 or 0.0.0.0:7380, or \
+             unix:PATH";
         let mut found = text
             .to_socket_addrs()
-            .map_err(|error| format!("`{text}` is no address ({error}): {valid}"))?;
-        found.next().map(Self::Tcp).ok_or_else(|| format!("`{text}` has no address: {valid}"))
+            .map_err(|error| format!("invalid address `{text}` ({error}): {valid}"))?;
+        found.next().map(Self::Tcp).ok_or_else(|| format!("`{text}` does not resolve to any address: {valid}"))
     }
 }
 

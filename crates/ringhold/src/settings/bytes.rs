@@ -45,7 +45,8 @@ impl FromStr for ByteCount {
             .and_then(|(number, shift)| number.checked_mul(1 << shift))
             .map(Self)
             .ok_or_else(|| {
-                format!("`{text}` is no amount of memory: write 512MiB, 2GiB or a number of bytes")
+                format!("invalid size `{text}`: expected a size such as 512MiB or 2GiB, or a number \
+                     of bytes")
             })
     }
 }

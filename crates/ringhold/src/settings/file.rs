@@ -164,19 +164,19 @@ where
     D: Deserializer<'de>,
 {
     let value = Value::deserialize(from)?;
-    let invalid = || D::Error::custom(format!("{value} is not valid here: write {valid}"));
+    let invalid = || D::Error::custom(format!("invalid value {value}: expected {valid}"));
     of(&value).map(Some).ok_or_else(invalid)
 }
 
 /// Deserializes a string.
 fn text<'de, D: Deserializer<'de>, T: From<String>>(from: D) -> Result<Option<T>, D::Error> {
-    read(from, "a text in quotes", |value| Some(value.as_str()?.to_owned().into()))
+    read(from, "a quoted string", |value| Some(value.as_str()?.to_owned().into()))
 }
 
 /// Deserializes a string or a list of strings.
 fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<String>>, D::Error> {
     let text = |value: &Value| value.as_str().map(str::to_owned);
-    read(from, "a text in quotes, or a list of them", |value| match value.as_array() {
+    read(from, "a quoted string or a list of strings", |value| match value.as_array() {
         Some(all) => all.iter().map(text).collect(),
         None => text(value).map(|text| vec![text]),
     })
@@ -190,31 +190,31 @@ fn switch<'de, D: Deserializer<'de>>(from: D) -> Result<Option<bool>, D::Error> 
 /// Deserializes a float or an integer.
 fn number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<f64>, D::Error> {
     let without_point = |value: &Value| i32::try_from(value.as_integer()?).ok().map(f64::from);
-    read(from, "a number, as 1 or 0.5", |value| value.as_float().or_else(|| without_point(value)))
+    read(from, "a number, such as 1 or 0.5", |value| value.as_float().or_else(|| without_point(value)))
 }
 
 /// Deserializes an integer.
 fn whole<'de, D: Deserializer<'de>>(from: D) -> Result<Option<i64>, D::Error> {
-    read(from, "a whole number, without quotes", Value::as_integer)
+    read(from, "an integer without quotes", Value::as_integer)
 }
 
 /// Deserializes a non-negative integer.
 fn count<'de, D: Deserializer<'de>, T: TryFrom<i64>>(from: D) -> Result<Option<T>, D::Error> {
     let Some(number) = whole(from)? else { return Ok(None) };
-    let negative = |_| D::Error::custom(format!("{number} is out of range: at least 0"));
+    let negative = |_| D::Error::custom(format!("must be at least 0, got {number}"));
     T::try_from(number).map(Some).map_err(negative)
 }
 
 /// Deserializes a replica count.
 fn copies<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u8>, D::Error> {
     let Some(number) = whole(from)? else { return Ok(None) };
-    let invalid = |_| D::Error::custom(format!("{number} is not in 1..={REPLICAS_MAX}"));
+    let invalid = |_| D::Error::custom(format!("must be between 1 and {REPLICAS_MAX}, got {number}"));
     u8::try_from(number).map(Some).map_err(invalid)
 }
 
 /// Deserializes a size: a string with a unit, or a number of bytes.
 fn amount<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteCount>, D::Error> {
-    let text = read(from, "an amount of memory, as \"512MiB\", or a number of bytes", |value| {
+    let text = read(from, "a size such as \"512MiB\", or a number of bytes", |value| {
         let bytes = value.as_integer().map(|bytes| bytes.to_string());
         bytes.or_else(|| value.as_str().map(str::to_owned))
     })?;
@@ -223,7 +223,7 @@ fn amount<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ByteCount>, D::Er
 
 /// Deserializes a listen address.
 fn address<'de, D: Deserializer<'de>>(from: D) -> Result<Option<ListenAddress>, D::Error> {
-    let valid = "an address in quotes, as \"127.0.0.1:7381\"";
+    let valid = "a quoted address, such as \"127.0.0.1:7381\"";
     let text = read(from, valid, |value| value.as_str().map(str::to_owned))?;
     text.map(|text| text.parse()).transpose().map_err(D::Error::custom)
 }
@@ -239,12 +239,12 @@ impl fmt::Display for FileError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreadable { path, source } => {
-                write!(f, "the configuration file {} cannot be read: {source}", path.display())
+                write!(f, "cannot read the configuration file {}: {source}", path.display())
             }
             Self::Invalid { path, reason } => {
                 write!(
                     f,
-                    "the configuration file {} is not valid: {}",
+                    "invalid configuration file {}: {}",
                     path.display(),
                     reason.trim_end()
                 )

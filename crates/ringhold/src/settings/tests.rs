@@ -46,8 +46,8 @@ fn addresses_are_ipv4_ipv6_names_and_paths() {
 fn an_address_is_given_once() {
     let mut twice = settings();
     twice.resp.push(twice.http[0].clone());
-    let error = twice.check().expect_err("one of them cannot listen").to_string();
-    assert!(error.contains("127.0.0.1:7380 is taken by `http`"), "{error}");
+    let error = twice.check().expect_err("the address is used twice").to_string();
+    assert!(error.contains("127.0.0.1:7380 is already used by `http`"), "{error}");
     // Port 0 may repeat, because each listener gets its own port.
     twice.http = vec![ListenAddress::loopback(0); 2];
     assert_eq!(twice.check(), Ok(()));
@@ -57,7 +57,7 @@ fn an_address_is_given_once() {
 fn an_address_beyond_loopback_needs_a_password_or_insecure() {
     let mut exposed = settings();
     exposed.http = vec!["0.0.0.0:0".parse().expect("an address")];
-    let error = exposed.check().expect_err("it is exposed");
+    let error = exposed.check().expect_err("the address is exposed");
     assert!(error.to_string().contains("--password-file"), "{error}");
     exposed.is_insecure = true;
     assert_eq!(exposed.check(), Ok(()));
@@ -67,7 +67,7 @@ fn an_address_beyond_loopback_needs_a_password_or_insecure() {
 fn a_witness_is_no_standby() {
     let mut both = settings();
     (both.duty, both.is_standby, both.join) = (Duty::Witness, true, vec!["other:1".to_owned()]);
-    assert_eq!(both.check().expect_err("it never holds data").setting, "standby");
+    assert_eq!(both.check().expect_err("a witness cannot be a standby").setting, "standby");
     both.is_standby = false;
     assert_eq!(both.check(), Ok(()));
 }
@@ -76,8 +76,8 @@ fn a_witness_is_no_standby() {
 fn a_node_has_room_for_a_client() {
     let mut closed = settings();
     closed.connections_max = 0;
-    let error = closed.check().expect_err("nobody could connect").to_string();
-    assert_eq!(error, "max-connections: 0 would refuse every client: at least 1");
+    let error = closed.check().expect_err("no client could connect").to_string();
+    assert_eq!(error, "max-connections: must be at least 1");
     closed.connections_max = 1;
     assert_eq!(closed.check(), Ok(()));
 }
@@ -85,7 +85,7 @@ fn a_node_has_room_for_a_client() {
 #[test]
 fn a_value_limit_fits_the_memory() {
     let mut limited = settings();
-    limited.value_len_max = Some(usize::try_from(limited.memory / 8).expect("it fits"));
+    limited.value_len_max = Some(usize::try_from(limited.memory / 8).expect("the limit fits a usize"));
     assert_eq!(limited.check(), Ok(()));
     limited.value_len_max = limited.value_len_max.map(|max| max + 1);
     assert_eq!(limited.check().expect_err("too large").setting, "max-value");
@@ -97,37 +97,37 @@ fn a_bad_file_is_told_by_line_key_and_valid_keys() {
     let name = path.display().to_string();
     for (line, valid) in [
         ("memroy = \"1GiB\"", "`memory`"),
-        ("memory = \"much\"", "`much` is no amount of memory: write 512MiB"),
-        ("max-value = \"1XB\"", "`1XB` is no amount of memory: write 512MiB"),
-        ("resp = [\"nowhere\"]", "write ADDRESS:PORT"),
-        ("resp = [7379]", "[7379] is not valid here: write a text in quotes, or a list of them"),
-        ("resp = 7379", "write a text in quotes, or a list of them"),
-        ("peer = 7381", "write an address in quotes, as \"127.0.0.1:7381\""),
-        ("node = 1", "1 is not valid here: write a text in quotes"),
-        ("data-dir = true", "true is not valid here: write a text in quotes"),
-        ("memory = 0.5", "write an amount of memory, as \"512MiB\", or a number of bytes"),
-        ("max-in-flight = -1", "`-1` is no amount of memory: write 512MiB"),
-        ("bootstrap = \"yes\"", "\"yes\" is not valid here: write true or false"),
-        ("weight = \"2\"", "write a number, as 1 or 0.5"),
-        ("threads = \"two\"", "\"two\" is not valid here: write a whole number"),
-        ("idle-timeout = -1", "-1 is out of range: at least 0"),
-        ("replicas = 300", "300 is not in 1..=8"),
+        ("memory = \"much\"", "invalid size `much`: expected a size such as 512MiB"),
+        ("max-value = \"1XB\"", "invalid size `1XB`: expected a size such as 512MiB"),
+        ("resp = [\"nowhere\"]", "expected ADDRESS:PORT"),
+        ("resp = [7379]", "invalid value [7379]: expected a quoted string or a list of strings"),
+        ("resp = 7379", "expected a quoted string or a list of strings"),
+        ("peer = 7381", "expected a quoted address, such as \"127.0.0.1:7381\""),
+        ("node = 1", "invalid value 1: expected a quoted string"),
+        ("data-dir = true", "invalid value true: expected a quoted string"),
+        ("memory = 0.5", "expected a size such as \"512MiB\", or a number of bytes"),
+        ("max-in-flight = -1", "invalid size `-1`: expected a size such as 512MiB"),
+        ("bootstrap = \"yes\"", "invalid value \"yes\": expected true or false"),
+        ("weight = \"2\"", "expected a number, such as 1 or 0.5"),
+        ("threads = \"two\"", "invalid value \"two\": expected an integer"),
+        ("idle-timeout = -1", "must be at least 0, got -1"),
+        ("replicas = 300", "must be between 1 and 8, got 300"),
         ("memory =", "line 2"),
     ] {
-        std::fs::write(&path, format!("insecure = true\n{line}\n")).expect("a file can be written");
+        std::fs::write(&path, format!("insecure = true\n{line}\n")).expect("the file is writable");
         let text = SettingsFile::read(&path).expect_err(line).to_string();
         for part in [name.as_str(), "line 2", line, valid] {
             assert!(text.contains(part), "{part} is not in {text}");
         }
     }
     std::fs::write(&path, "memory = \"64MiB\"\nhttp = [\"127.0.0.1:1\"]")
-        .expect("it can be written");
-    let file = SettingsFile::read(&path).expect("it is valid");
+        .expect("the file is writable");
+    let file = SettingsFile::read(&path).expect("the file is valid");
     assert_eq!((file.memory, file.http.map(|all| all.len())), (Some(ByteCount(64 << 20)), Some(1)));
-    std::fs::write(&path, "memory = 1073741824\nweight = 2").expect("it can be written");
-    let file = SettingsFile::read(&path).expect("a number of bytes is an amount");
+    std::fs::write(&path, "memory = 1073741824\nweight = 2").expect("the file is writable");
+    let file = SettingsFile::read(&path).expect("a number of bytes is a valid size");
     assert_eq!((file.memory, file.weight), (Some(ByteCount(1 << 30)), Some(2.0)));
-    std::fs::remove_file(&path).expect("it was there");
-    let text = SettingsFile::read(&path).expect_err("it is gone").to_string();
-    assert!(text.contains(&name) && text.contains("cannot be read"), "{text}");
+    std::fs::remove_file(&path).expect("the file exists");
+    let text = SettingsFile::read(&path).expect_err("the file was removed").to_string();
+    assert!(text.contains(&name) && text.contains("cannot read"), "{text}");
 }

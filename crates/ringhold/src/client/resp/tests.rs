@@ -21,7 +21,7 @@ fn written(ask: Ask<'_>) -> String {
     let mut out = Vec::new();
     encode(&Request::on(KEYS, b"k", ask), &mut out);
     // Skip the length lines between the arguments.
-    let text = String::from_utf8(out).expect("it is text");
+    let text = String::from_utf8(out).expect("the command is UTF-8");
     text.lines().skip(2).step_by(2).collect::<Vec<_>>().join(" ")
 }
 
@@ -149,7 +149,7 @@ fn what_no_node_says_ends_the_connection() {
     }
     let least = format!("*3\r\n$1\r\nv\r\n:7\r\n:{}\r\n", i64::MIN);
     assert!(heard(least.as_bytes(), Kind::Entry, least.len()).is_some());
-    assert!(RespDecoder::new(false).hear(b"+OK\r\n", None).is_err(), "nobody has asked");
+    assert!(RespDecoder::new(false).hear(b"+OK\r\n", None).is_err(), "no request is pending");
 }
 
 #[test]
@@ -160,5 +160,5 @@ fn the_answer_to_the_password_is_nobodys() {
         assert!(matches!(ear.hear(b"$1\r\nv\r\n", Some(Kind::Value)), Ok((7, Some(_)))));
     }
     let refused = RespDecoder::new(true).hear(b"-ERR max number of clients reached\r\n", None);
-    assert!(matches!(refused, Err(End::Parted)), "nothing else was looked at");
+    assert!(matches!(refused, Err(End::Parted)), "the node processed no further request");
 }
