@@ -1,4 +1,4 @@
-//! The arguments of one command, as ranges of a read buffer.
+//! The arguments of one command, stored as ranges into a read buffer.
 
 use std::ops::Range;
 
@@ -6,41 +6,42 @@ use ringhold_store::entry::UpdateError;
 use ringhold_store::large::LargeWriter;
 use ringhold_wire::resp::table::Command;
 
-/// The arguments of one command, the command's name first.
+/// The arguments of one command. Argument 0 is the command name.
 #[derive(Clone, Copy, Debug)]
 pub struct Args<'a> {
     /// The read buffer.
     pub input: &'a [u8],
-    /// A range of it per argument.
+    /// The position of each argument in `input`.
     pub ranges: &'a [Range<usize>],
 }
 
-/// An argument that was received into the store's pages; its range is empty.
+/// An argument that was streamed directly into the store's pages. Its range in [`Args`] is empty.
 #[derive(Debug)]
 pub struct LargeArg {
-    /// Which argument it is.
+    /// Index of the argument in the command.
     pub idx: usize,
-    /// Its bytes; `None` once the command took them, or when there was no room for them.
+    /// The pages that hold the argument. `None` once the command has taken them, or if they could
+    /// not be allocated.
     pub writer: Option<LargeWriter>,
-    /// Why there was no room.
+    /// The error that occurred if the pages could not be allocated.
     pub refusal: Option<UpdateError>,
 }
 
 impl<'a> Args<'a> {
-    /// How many there are, the name included.
+    /// Returns the number of arguments, including the command name.
     #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
         self.ranges.len()
     }
 
-    /// Whether there is not even a name.
+    /// Returns whether there are no arguments, not even a command name.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
-    /// Argument `idx`; empty when there is none.
+    /// Returns argument `idx`, or an empty slice if `idx` is out of range.
     #[inline]
     #[must_use]
     pub fn get(&self, idx: usize) -> &'a [u8] {
@@ -60,13 +61,13 @@ impl<'a> Args<'a> {
         self.key_idxs(command).map(move |idx| self.get(idx))
     }
 
-    /// The arguments from `idx` on.
+    /// Returns the arguments starting at index `idx`.
     #[must_use]
     pub fn from(&self, idx: usize) -> Self {
         Self { input: self.input, ranges: self.ranges.get(idx..).unwrap_or_default() }
     }
 
-    /// Whether argument `idx` is this word, in any case.
+    /// Returns whether argument `idx` equals `keyword`, ignoring ASCII case.
     #[must_use]
     pub fn is(&self, idx: usize, word: &str) -> bool {
         idx < self.len() && self.get(idx).eq_ignore_ascii_case(word.as_bytes())

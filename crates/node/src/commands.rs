@@ -1,8 +1,9 @@
-//! Execution of requests: RESP commands, a file per family, and HTTP requests on keys.
+//! Request handlers: RESP commands, in one module per command family, and HTTP requests on keys.
 //!
-//! Each RESP command is a function over a [`Call`]: it reads its arguments, works on the shards that the call gives
-//! access to, and appends its reply. A function that fails returns a [`Failure`]; what it appended until then is taken
-//! back. The table in [`ringhold_wire::resp::table`] has one row per command, which names the handler.
+//! A RESP handler is a function that takes a [`Call`]. It parses its arguments, accesses the shards
+//! through the call, and appends its reply. If it returns a [`Failure`], any output that it has
+//! appended is discarded. The table in [`ringhold_wire::resp::table`] has one row per command,
+//! which names the handler.
 
 mod atomic;
 mod client;
@@ -59,28 +60,28 @@ pub(crate) use strings::{answer_get, set_plain};
 pub(crate) use transactions::detach_watched;
 pub use transactions::forget_watched;
 
-/// The most bytes of a client's words that an error repeats, as in Redis.
+/// Maximum number of bytes of client input that an error message quotes, as in Redis.
 const ECHO_LEN_MAX: usize = 128;
 
-/// One command in execution.
+/// The execution context of one command.
 pub struct Call<'a, 'c, C: ShardLocks> {
-    /// The node.
+    /// Node-wide state.
     pub node: &'a NodeState,
-    /// Who asks.
+    /// The session of the client that sent the command.
     pub session: &'a mut RespSession,
-    /// The shards.
+    /// Locked access to the shards.
     pub access: &'a mut Access<'c, C>,
-    /// The time, read after the command was received.
+    /// The current time, read after the command was received.
     pub now: Now,
-    /// The command and its arguments.
+    /// The command name and its arguments.
     pub args: Args<'a>,
-    /// The arguments that were received into the store's pages.
+    /// The arguments that were streamed into the store's pages.
     pub large: &'a mut [LargeArg],
-    /// Whether it is executed even if there is no room for a long answer.
+    /// Whether the command may run even if its reply exceeds the buffer budget.
     pub may_exceed: bool,
-    /// What is counted.
+    /// The statistics counters to update.
     pub counts: &'a mut Counts,
-    /// Where the reply goes.
+    /// The buffer that receives the reply.
     pub out: &'a mut Output,
 }
 
@@ -90,14 +91,16 @@ impl<C: ShardLocks> std::fmt::Debug for Call<'_, '_, C> {
     }
 }
 
-/// What a command function answers with.
+/// The result of a command handler.
 pub type Done = Result<(), Failure>;
 
-/// Executes one command, `id` being its name's unless it is disabled, and appends its reply; what becomes of the connection.
+/// Executes one command, appends its reply, and returns whether the connection stays open.
+///
+/// `id` is `None` if the command is unknown or disabled.
 ///
 /// # Errors
 ///
-/// [`Deferred`]: it is to be executed later.
+/// [`Deferred`] if the command must be executed again later.
 pub fn command<C: ShardLocks>(
     id: Option<CommandId>,
     mut call: Call<'_, '_, C>,
@@ -144,7 +147,7 @@ pub fn command<C: ShardLocks>(
     Ok(fate)
 }
 
-/// Executes a command, or queues it when a transaction is open.
+/// Validates a command and executes it, or queues it if a transaction is open.
 fn checked<C: ShardLocks>(
     id: Option<CommandId>,
     call: &mut Call<'_, '_, C>,
@@ -185,7 +188,8 @@ fn checked<C: ShardLocks>(
     Ok(if id == CommandId::Quit { Disposition::Close } else { Disposition::Open })
 }
 
-/// The command, if there is one of this name to be executed, it has as many words as it takes, and the client may use it.
+/// Checks that the command exists, that its arity and keys are valid, and that the client may use
+/// it.
 fn admit<C: ShardLocks>(
     id: Option<CommandId>,
     call: &Call<'_, '_, C>,
@@ -216,9 +220,10 @@ fn admit<C: ShardLocks>(
     Ok(id)
 }
 
-/// Fails when a key is over the limit, in a read as in a write: it cannot be, so it is a mistake.
+/// Fails if a key exceeds the length limit. Reads fail too: such a key cannot exist, so the request
+/// is a client error.
 fn check_keys(command: &Command, args: Args<'_>) -> Done {
-    // What is all together no longer has no such key.
+    // If the whole command is within the limit, every key is.
     let end = args.ranges.last().map_or(0, |range| range.end);
     if args.ranges.first().is_none_or(|range| end - range.start <= KEY_LEN_MAX) {
         return Ok(());
@@ -230,8 +235,11 @@ fn check_keys(command: &Command, args: Args<'_>) -> Done {
     }
 }
 
-/// Fails when keys are of several slots, which the cluster view never allows, and when a command is to be queued whose key
-/// another node has: clients go there with the whole transaction.
+/// Enforces the slot rules of the Redis Cluster view.
+///
+/// Fails with `CROSSSLOT` if the keys span several slots. Fails with `MOVED` if a transaction is
+/// open and another node is the key's primary, so that the client resends the whole transaction
+/// there.
 fn check_slots<C: ShardLocks>(command: &Command, call: &Call<'_, '_, C>) -> Done {
     let mut slots = call.args.keys(command).map(Slot::of_key);
     let Some(first) = slots.next() else { return Ok(()) };
@@ -258,7 +266,7 @@ macro_rules! define_run {
 
 ringhold_wire::command_rows!(define_run);
 
-/// Redis's answer to a command that it does not know.
+/// Builds the Redis error for an unknown command.
 fn unknown(args: Args<'_>) -> Failure {
     let word = |idx: usize, max: usize| {
         let word = args.get(idx);
@@ -278,14 +286,14 @@ fn unknown(args: Args<'_>) -> Failure {
     ))
 }
 
-/// Redis's answer to a subcommand that it does not know.
+/// Builds the Redis error for an unknown subcommand.
 fn unknown_subcommand(command: &Command, word: &[u8]) -> Failure {
     let word = String::from_utf8_lossy(&word[..word.len().min(ECHO_LEN_MAX)]).into_owned();
     let name = command.name.to_uppercase();
     Failure::owned(format!("ERR unknown subcommand '{word}'. Try {name} HELP."))
 }
 
-/// Answers a `WAIT` that has ended with the number of `backups`.
+/// Appends the reply to a finished `WAIT`: the number of `backups`, or the `UNBLOCKED` error.
 pub(crate) fn waited(
     (ended, backups): (Unblocked, i64),
     is_answered: bool,
@@ -307,20 +315,20 @@ pub(crate) fn waited(
     }
 }
 
-/// Answers a command that failed before it was executed.
+/// Appends the error reply for a command that failed before execution.
 pub(crate) fn failed(text: &str, counts: &mut Counts, out: &mut Output) {
     counts.error(text);
     Encoder::new(&mut out.bytes, Protocol::Two).error(text);
 }
 
-/// Answers bytes that are no command.
+/// Appends the error reply for input that could not be decoded.
 pub fn broken(error: DecodeError, counts: &mut Counts, out: &mut Output) {
     let text = error.to_string();
     counts.error(&text);
     Encoder::new(&mut out.bytes, Protocol::Two).error(&text);
 }
 
-/// Tells a client that its request failed although nothing is wrong with it.
+/// Appends the error reply for a valid request that failed because of the state of the cluster.
 pub(crate) fn fault(fault: Fault, out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two).error(match fault {
         Fault::InDoubt => {
@@ -334,13 +342,13 @@ pub(crate) fn fault(fault: Fault, out: &mut Output) {
     });
 }
 
-/// Tells a client that its command is not waited for any longer.
+/// Appends the error reply for a command whose bytes arrived too slowly.
 pub fn too_slow(out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two)
         .error("ERR the command comes too slowly: send it at once");
 }
 
-/// Tells a client that its command is not waited for: all clients together hold too much, and nothing moves.
+/// Appends the error reply for a command that timed out while the buffer budget was exhausted.
 pub fn crowded(out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two).error(
         "TRYAGAIN too many bytes of commands and answers are held for all clients, try again",
@@ -348,30 +356,30 @@ pub fn crowded(out: &mut Output) {
 }
 
 impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {
-    /// The writer of the reply, in the client's version of the protocol.
+    /// Returns an encoder for the reply, in the client's protocol version.
     #[inline]
     pub fn reply(&mut self) -> Encoder<'_> {
         Encoder::new(&mut self.out.bytes, self.session.protocol)
     }
 
-    /// Argument `idx` as a key of the client's database.
+    /// Returns argument `idx` as a key in the client's selected database.
     #[inline]
     pub fn key(&self, idx: usize) -> Key<'a> {
         let bytes = self.args.get(idx);
         Key { namespace: self.session.namespace, bytes, at: self.node.hash_seed.key(bytes) }
     }
 
-    /// Argument `idx` as a signed integer.
+    /// Parses argument `idx` as a signed integer.
     ///
     /// # Errors
     ///
-    /// [`Failure`] with Redis's text when it is none.
+    /// [`Failure::NOT_INTEGER`] if the argument is not a 64-bit integer.
     pub fn integer(&self, idx: usize) -> Result<i64, Failure> {
         number::parse_i64(self.args.get(idx)).ok_or(Failure::NOT_INTEGER)
     }
 }
 
-/// An argument as the number of a database.
+/// Parses an argument as a database number.
 fn database(word: &[u8]) -> Result<NamespaceId, Failure> {
     let number = number::parse_i64(word).ok_or(Failure::NOT_INTEGER)?;
     let number = i32::try_from(number).map_err(|_| {
@@ -381,5 +389,5 @@ fn database(word: &[u8]) -> Result<NamespaceId, Failure> {
     database.map(NamespaceId).ok_or(Failure::text("ERR DB index is out of range"))
 }
 
-/// The longest time to live, in milliseconds: deadlines are stored in 40 bits.
+/// Maximum TTL, in milliseconds. The store keeps deadlines in 40 bits.
 pub const TTL_MAX_MILLIS: u64 = 10 * 366 * 24 * 60 * 60 * 1000;

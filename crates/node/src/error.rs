@@ -7,66 +7,67 @@ use ringhold_wire::resp::table::Command;
 
 use crate::glob::PatternTooLong;
 
-/// Why a command failed: the text of the RESP error, its code first.
+/// A command error: the text of the RESP error reply, starting with its code.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failure(pub Cow<'static, str>);
 
 impl Failure {
-    /// A combination of words that the command does not know.
+    /// The command does not accept this combination of arguments.
     pub const SYNTAX: Self = Self::text("ERR syntax error");
-    /// An argument, or a stored value, that is no signed 64-bit integer.
+    /// An argument or a stored value is not a signed 64-bit integer.
     pub const NOT_INTEGER: Self = Self::text("ERR value is not an integer or out of range");
     /// The key holds a value of a type that the command does not work on.
     pub const WRONG_TYPE: Self =
         Self::text("WRONGTYPE Operation against a key holding the wrong kind of value");
-    /// A counter would leave 64 bits.
+    /// A counter would overflow 64 bits.
     pub const OVERFLOW: Self = Self::text("ERR increment or decrement would overflow");
-    /// A time to wait that is no integer, or too long.
+    /// A timeout is not an integer or is too large.
     pub const BAD_TIMEOUT: Self = Self::text("ERR timeout is not an integer or out of range");
-    /// A time to wait below zero.
+    /// A timeout is negative.
     pub const NEGATIVE_TIMEOUT: Self = Self::text("ERR timeout is negative");
-    /// No room, and nothing may be evicted.
+    /// Memory is full and no entry can be evicted.
     pub const OUT_OF_MEMORY: Self =
         Self::text("OOM command not allowed when used memory > 'maxmemory'.");
-    /// No room now, but soon.
+    /// Memory is temporarily full. A retry may succeed.
     pub const TRY_AGAIN: Self = Self::text("TRYAGAIN there is no room at the moment, try again");
 
-    /// A connection would watch more keys than it may.
+    /// A connection would exceed the limit on watched keys.
     pub(crate) const TOO_MANY_WATCHED: Self = Self::text("ERR too many watched keys (16384)");
-    /// A client sent what only another member may.
+    /// A client sent a command that only cluster members may send.
     pub(crate) const INTERNAL: Self =
         Self::text("ERR only the nodes of a cluster send this command");
 
-    /// The client would hold more than there is room for; not seen by it, since its command is put off.
+    /// The command would exceed the buffer budget. The command is deferred, so clients never see
+    /// this error.
     pub(crate) const NO_ROOM: Self = Self::text("TRYAGAIN no room for the answer");
 
-    /// The command is done in part, and goes on with the next turn; not seen by the client either.
+    /// The command has yielded and resumes in the next batch. Clients never see this error.
     pub(crate) const UNFINISHED: Self = Self::text("TRYAGAIN the command goes on");
 
-    /// Whether the command is to be executed again instead of being answered.
+    /// Returns whether the command must be deferred instead of failing.
     pub(crate) fn is_put_off(&self) -> bool {
         *self == Self::NO_ROOM || *self == Self::UNFINISHED
     }
 
-    /// A failure with a fixed text.
+    /// Creates a failure from a static message.
     #[must_use]
     pub const fn text(text: &'static str) -> Self {
         Self(Cow::Borrowed(text))
     }
 
-    /// A failure whose text was made for this case.
+    /// Creates a failure from a formatted message.
     #[must_use]
     pub const fn owned(text: String) -> Self {
         Self(Cow::Owned(text))
     }
 
-    /// A number of words that the command does not take, in the words of Redis.
+    /// Creates the Redis error for a wrong number of arguments.
     #[must_use]
     pub fn arity(command: &Command) -> Self {
         Self::owned(format!("ERR wrong number of arguments for '{}' command", command.name))
     }
 
-    /// A time to live that is not positive or too far away, in the words of Redis.
+    /// Creates the Redis error for a TTL that is not positive or is too large.
     #[must_use]
     pub fn invalid_expire(command: &str) -> Self {
         Self::owned(format!("ERR invalid expire time in '{command}' command"))
@@ -97,21 +98,22 @@ impl From<UpdateError> for Failure {
     }
 }
 
-/// Why a request has no answer although nothing is wrong with it.
+/// The reason why the cluster could not complete a valid request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It was executed, in part at least, and whether that lasts is not known.
+    /// The request was executed, at least in part, but may not survive a failover.
     InDoubt,
-    /// It was not executed: nobody could, within [`crate::session::reply_queue::HOLD`].
+    /// Not executed: no node could serve the slot within [`crate::session::reply_queue::HOLD`].
     NotServed,
-    /// It was not executed: a majority of those that decide who could is out of reach.
+    /// Not executed: a quorum of voters is unreachable, so no primary can be assigned.
     Down,
-    /// It was not executed: its slot had fewer copies than a write needs, for as long.
+    /// Not executed: the slot had too few in-sync replicas for a write until the request timed out.
     TooFewCopies,
 }
 
 impl Fault {
-    /// What an answer over RESP says, if it has the code of one of [`crate::commands::fault`].
+    /// Classifies a RESP reply by the error codes that [`crate::commands::fault`] writes. Returns
+    /// `None` for any other reply.
     pub(crate) fn told_by(answer: &[u8]) -> Option<Self> {
         match answer.strip_prefix(b"-")?.split(u8::is_ascii_whitespace).next()? {
             b"TRYAGAIN" | b"NOREPLICAS" => Some(Self::NotServed),

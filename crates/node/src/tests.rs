@@ -1,4 +1,4 @@
-//! Facts about turns, without sockets and locks.
+//! Tests of request batches, without sockets or locks.
 
 mod commands;
 mod procedures;
@@ -27,7 +27,7 @@ use crate::shard::access::ShardLocks;
 use crate::state::{Disabled, Newest, NodeState, Process, Tunables, http_fields};
 use crate::stats::{Calls, Counter, Stats};
 
-/// Cells behind no lock: a double use panics.
+/// Shards in `RefCell`s instead of locks, so that a conflicting access panics.
 pub(crate) struct Bare(Vec<RefCell<ShardState>>);
 
 impl ShardLocks for Bare {
@@ -66,12 +66,12 @@ impl ShardLocks for Bare {
     }
 }
 
-/// The secret of the keys' hashes.
+/// Returns the seed for key hashes in tests.
 pub(crate) fn hash_seed() -> HashSeed {
     HashSeed::new(7)
 }
 
-/// Those of a small node that is alone.
+/// Creates the shards of a small standalone node.
 pub(crate) fn bare_cells() -> Bare {
     let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
     let geometry = Geometry::new(&config).expect("it can be divided");
@@ -88,7 +88,7 @@ impl Sessions for One {
     }
 }
 
-/// A node of one connection.
+/// A node with a single connection.
 struct World {
     node: NodeState,
     cells: Bare,
@@ -146,7 +146,7 @@ impl World {
         Self::new(|_| Session::http())
     }
 
-    /// One turn in which `bytes` arrive.
+    /// Runs one batch that receives `bytes`.
     fn turn(&mut self, bytes: &[u8]) {
         self.turn.begin();
         let space = self.turn.space(&mut self.one.0);
@@ -165,14 +165,14 @@ impl World {
 #[test]
 fn who_sends_a_long_command_waits_until_others_hold_less() {
     let mut world = World::resp();
-    // Another client holds everything.
+    // Another client uses up the buffer budget.
     world.node.held.change(0, FREE_LEN_MAX + HELD_LEN_MAX);
     let start = format!("*3\r\n$7\r\nDELIFEQ\r\n$1\r\nk\r\n$900000\r\n{}", "v".repeat(60_000));
     assert_eq!(world.one.0.room(&world.node), FREE_LEN_MAX);
     world.check(&start, "");
     assert_eq!(world.one.0.room(&world.node), FREE_LEN_MAX - start.len());
     world.check(&"v".repeat(FREE_LEN_MAX - start.len()), "");
-    // One goes first, and that is not this one.
+    // Another client takes the single permit to exceed the budget.
     assert!(world.node.held.go_first());
     assert_eq!(world.one.0.room(&world.node), 0);
     assert!(!world.one.0.waits_in_vain(&world.node, world.now));
@@ -204,13 +204,14 @@ fn a_long_answer_is_put_together_when_there_is_room() {
     world.node.held.let_others();
     world.check("", "");
     assert!(world.one.0.has_work(), "now it goes first");
-    // As after every turn.
+    // The worker does this after every batch.
     world.one.0.let_others(&world.node.held, 0);
     assert!(!world.node.held.go_first(), "until its answer is there");
     world.check("", &answer);
     world.check("", "+PONG\r\n");
     world.one.0.let_others(&world.node.held, 0);
-    // What is short goes on in any case, and a transaction cannot be executed twice.
+    // Short replies are never deferred. Neither is a running transaction, which cannot be executed
+    // twice.
     assert!(world.node.held.go_first(), "another");
     world.check("MGET k\r\n", &format!("*1\r\n$1000\r\n{value}\r\n"));
     let queued = format!("+OK\r\n+QUEUED\r\n*1\r\n{answer}");
@@ -218,7 +219,7 @@ fn a_long_answer_is_put_together_when_there_is_room() {
     let calls: Vec<_> = world.node.stats.calls().filter(|calls| calls.name == "mget").collect();
     assert!(matches!(calls[..], [Calls { calls: 3, rejected: 0, failed: 0, .. }]), "{calls:?}");
     assert_eq!(world.node.stats.total(Counter::Hits), 201, "what was put off counts once");
-    // When nothing moves for a minute, nobody will make room.
+    // After a minute without progress, the deferred command fails.
     world.check(&command, "");
     world.now.instant = world.now.instant.after(ringhold_types::time::Duration::from_secs(60));
     let given_up =
@@ -230,7 +231,8 @@ fn a_long_answer_is_put_together_when_there_is_room() {
 #[test]
 fn a_read_before_a_large_value_does_not_hold_its_shard() {
     let mut world = World::resp();
-    // One key, so one shard: the read is answered under its lock, and the value behind it needs the same for writing.
+    // Both commands use the same shard. The `GET` runs under its read lock, and the `SET` needs its
+    // write lock to allocate pages.
     let start = format!(
         "*2\r\n$3\r\nGET\r\n$1\r\nk\r\n*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$70000\r\n{}",
         "v".repeat(1000)
@@ -262,7 +264,7 @@ fn a_get_and_a_set_in_place_allocate_nothing() {
     assert_eq!(counted.count_total, 1, "what is measured can be seen");
     let mut world = World::resp();
     for requests in [&sets, &gets] {
-        // The first turns take what all later ones use again.
+        // Warm up: the first batches allocate the buffers that later ones reuse.
         world.turn(requests.as_bytes());
         world.turn(requests.as_bytes());
         let counted = allocation_counter::measure(|| {
@@ -387,7 +389,7 @@ fn a_conversation_is_the_same_however_its_bytes_are_split() {
     }
 }
 
-/// Sends `bytes` in as many turns as it takes; the answers, without large values.
+/// Sends `bytes` in as many batches as needed and returns the replies, without large values.
 fn talk(world: &mut World, mut bytes: &[u8]) -> String {
     let mut answers = Vec::new();
     while !bytes.is_empty() {
@@ -416,7 +418,7 @@ fn values_of_a_command_with_several_go_into_pages_as_they_come() {
     let answers = talk(&mut world, format!("{start}{longer}\r\n").as_bytes());
     assert_eq!(answers, "+OK\r\n");
     world.check("STRLEN a\r\nGET b\r\nSTRLEN c\r\n", ":100000\r\n$3\r\nabc\r\n:1000000\r\n");
-    // More than may be in flight at a time: what finds no room beside its own kind is gathered.
+    // The two values together exceed the in-flight page limit, so the second is buffered.
     let longest = "x".repeat(5 << 20);
     let len = longest.len();
     let start = format!(
@@ -442,7 +444,8 @@ fn what_is_added_to_a_value_goes_into_pages_as_it_comes() {
         assert_eq!(talk(&mut world, set.as_bytes()), "+OK\r\n");
         assert_eq!(talk(&mut world, format!("{start}{}", &added[..900_000]).as_bytes()), "");
         assert_eq!(world.node.held.bytes(), 0, "nothing of it is gathered");
-        // Whoever else sends a value meanwhile takes all the room for such: the old one needs none of that.
+        // Another upload uses up the in-flight page limit. Copying the old value must not count
+        // against it.
         let rest = world.node.geometry.value_len_max - 1_100_000;
         let other = world.cells.0[0].borrow_mut().begin_large(
             NamespaceId(0),
@@ -496,7 +499,8 @@ fn what_is_added_to_a_value_is_gathered_while_others_take_the_room() {
 #[test]
 fn values_of_a_command_do_not_take_the_room_of_those_before_them() {
     let mut world = World::resp();
-    // In pages it takes all that values in flight may have; the first one comes with the command itself.
+    // The second value needs the whole in-flight page limit. The first arrives in the same read as
+    // the start of the command.
     let len = world.node.geometry.value_len_max;
     let (short, longest) = ("s".repeat(30_000), "l".repeat(len));
     let command = format!(
@@ -512,7 +516,7 @@ fn what_transactions_hold_is_in_the_account() {
     let key = |number: usize| format!("{number:060000}");
     let watch = |key: &str| format!("*2\r\n$5\r\nWATCH\r\n${}\r\n{key}\r\n", key.len());
     for number in 0..10 {
-        // Repeated keys are held once.
+        // A key that is watched twice is charged once.
         world.check(&watch(&key(number)), "+OK\r\n");
         world.check(&watch(&key(number)), "+OK\r\n");
     }
@@ -527,12 +531,12 @@ fn what_transactions_hold_is_in_the_account() {
     assert!((600_000..620_000).contains(&held), "{held}");
     world.check("DISCARD\r\nMULTI\r\n", "+OK\r\n+OK\r\n");
     assert_eq!(world.node.held.bytes(), 0);
-    // Others hold everything but what each has free.
+    // Other clients use up the budget, which leaves only the per-connection allowance.
     let all = HELD_LEN_MAX + FREE_LEN_MAX;
     world.node.held.change(0, all);
     assert!(world.node.held.go_first(), "another");
     world.check(&format!("GET {}\r\n", key(1)), "+QUEUED\r\n");
-    // What it has free is used up with the second one.
+    // The second queued command exhausts the allowance.
     world.check(&format!("GET {}\r\nGET k\r\n", key(2)), "+QUEUED\r\n");
     assert!(world.one.0.is_paused());
     world.node.held.change(all, 0);

@@ -1,4 +1,4 @@
-//! `CLIENT`: what a connection is called, what others are there, and what becomes of them.
+//! `CLIENT`: names, lists, pauses and closes client connections.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -14,7 +14,7 @@ use crate::number;
 use crate::session::resp::Replies;
 use crate::shard::access::ShardLocks;
 
-/// The longest pause, in milliseconds: a day.
+/// Maximum duration of `CLIENT PAUSE`, in milliseconds (one day).
 const PAUSE_MAX_MILLIS: i64 = 24 * 60 * 60 * 1000;
 
 const NO_SUCH_CLIENT: Failure = Failure::text("ERR No such client");
@@ -106,7 +106,8 @@ fn setinfo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// Whether a `TYPE` names what every client here is; the others are kinds that Redis knows.
+/// Parses the client type in argument `idx` and returns whether it is `normal`. The other Redis
+/// client types are accepted, but no client has them.
 fn is_type_normal<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<bool, Failure> {
     let word = call.args.get(idx).to_ascii_lowercase();
     match word.as_slice() {
@@ -119,13 +120,13 @@ fn is_type_normal<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<b
     }
 }
 
-/// Argument `idx` as the number of a client.
+/// Parses argument `idx` as a client ID.
 fn client_id<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failure> {
     let id = number::parse_u64(call.args.get(idx)).filter(|id| *id > 0);
     id.ok_or(Failure::text("ERR client-id should be greater than 0"))
 }
 
-/// Argument `idx` as the age of a connection, in seconds.
+/// Parses argument `idx` as a connection age, in seconds.
 fn age_s<C: ShardLocks>(call: &Call<'_, '_, C>, idx: usize) -> Result<u64, Failure> {
     let age_s = number::parse_i64(call.args.get(idx));
     let age_s = age_s.ok_or(Failure::text("ERR maxage is not an integer or out of range"))?;
@@ -145,7 +146,7 @@ fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
             let asked: Result<Vec<u64>, _> =
                 (3..call.args.len()).map(|idx| client_id(call, idx).map_err(invalid)).collect();
             let mut asked = asked?;
-            // Sorted, since they are looked for while nobody can come or go.
+            // Sort for binary search: the lookups run while the client registry is locked.
             asked.sort_unstable();
             ids = Some(asked);
         } else {
@@ -164,7 +165,7 @@ fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// What `CLIENT KILL` looks for; every part that is there must hold.
+/// The filters of `CLIENT KILL`. A client must match every filter that is set.
 #[derive(Default)]
 struct Victims {
     id: Option<u64>,
@@ -176,7 +177,7 @@ struct Victims {
 }
 
 impl Victims {
-    /// Reads the filters from argument 2 on.
+    /// Parses the filters, starting at argument 2.
     fn parse<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Self, Failure> {
         let mut victims = Self { spares_me: true, ..Self::default() };
         let text = |idx: usize| String::from_utf8_lossy(call.args.get(idx)).into_owned();
@@ -258,7 +259,7 @@ fn reply<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     } else if call.args.is(2, "off") {
         call.session.replies = Replies::Off;
     } else if call.args.is(2, "skip") {
-        // Once they are off, skipping one changes nothing.
+        // `SKIP` has no effect while replies are off.
         if call.session.replies == Replies::On {
             call.session.replies = Replies::SkipNext;
         }
@@ -287,7 +288,8 @@ fn unblock<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 impl<C: ShardLocks> Call<'_, '_, C> {
-    /// Has the record say what the session is at this moment, so that a list is right about the one who asks.
+    /// Publishes the session's current state to its registry record, so that listings show
+    /// up-to-date values for the calling client.
     fn tell_record(&self) {
         let record = Arc::clone(&self.session.record);
         record.update(self.session.state(self.now));

@@ -1,8 +1,10 @@
-//! `CLUSTER` and its relatives: the cluster as the Redis Cluster protocol shows it, on the listener for that view.
+//! `CLUSTER` and related commands, which present the cluster through the Redis Cluster protocol on
+//! the listener for that view.
 //!
-//! Every node orders the operations of some slots, so each is a primary there; the other copies of its slots are not shown as
-//! nodes of their own. `READONLY` lets other nodes answer for hot keys, as strictly as the keys' own. Formats are those of Redis 7.2
-//! (redis.io, "Redis cluster specification" and the commands' pages).
+//! Every node is the primary of some slots, so every node appears as a master. Backups do not
+//! appear as separate nodes. `READONLY` lets other nodes serve reads of hot keys, with the same
+//! consistency as the primary. Reply formats follow Redis 7.2 (redis.io, "Redis cluster
+//! specification" and the command pages).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -95,7 +97,7 @@ pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// `ASKING`: a slot is never between two nodes.
+/// `ASKING`: has no effect, because a slot is never split between two nodes.
 pub(super) fn accept<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if !call.session.is_cluster_view {
         return Err(NOT_HERE);
@@ -104,7 +106,7 @@ pub(super) fn accept<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// `READONLY`, `READWRITE`: whether reads of hot keys may be answered by another node than theirs.
+/// `READONLY`, `READWRITE`: sets whether a node other than the primary may serve reads of hot keys.
 pub(super) fn set_read_only<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     accept(call)?;
     call.session.is_read_only = call.args.is(0, "readonly");
@@ -139,7 +141,8 @@ fn keys_in_slot<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// What a node is called on this view: 40 hexadecimal digits that depend on the cluster and the node's name alone.
+/// Returns the Redis Cluster node ID of `member`: 40 hexadecimal digits derived only from the
+/// cluster ID and the node name.
 fn id_of(map: &Map, member: Member) -> String {
     let name = map.node(member.node).map_or("", |record| record.name.as_str());
     let digest =
@@ -151,7 +154,7 @@ fn id_of(map: &Map, member: Member) -> String {
     })
 }
 
-/// Host and port of an address.
+/// Returns the host and port of the first address.
 fn endpoint(addresses: &Addresses) -> Option<(&str, u16)> {
     let (host, port) = addresses.0.first()?.rsplit_once(':')?;
     Some((host.trim_start_matches('[').trim_end_matches(']'), port.parse().ok()?))
@@ -162,7 +165,7 @@ fn endpoint_of(map: &Map, member: Member) -> (&str, u16) {
     record.and_then(|record| endpoint(&record.announced.resp_cluster)).unwrap_or(("", 0))
 }
 
-/// Runs of slots with the same primary, and who that is.
+/// Returns the ranges of consecutive slots that share a live primary, as `(first, last, primary)`.
 fn ranges(map: &Map) -> Vec<(u16, u16, Member)> {
     let mut ranges: Vec<(u16, u16, Member)> = Vec::new();
     for slot in Slot::all() {
@@ -178,8 +181,9 @@ fn ranges(map: &Map) -> Vec<(u16, u16, Member)> {
     ranges
 }
 
-/// The nodes that clients are told of: who has slots, and this one. Clients dial all of them, and some (node-redis 4) do not start
-/// when one is gone.
+/// Returns the nodes to advertise to clients: this node and every primary.
+///
+/// Clients connect to all advertised nodes, and some (node-redis 4) fail to start if one is down.
 fn told_of(view: &View, ranges: &[(u16, u16, Member)]) -> Vec<Member> {
     let has_slots = |member: &Member| ranges.iter().any(|(.., primary)| primary == member);
     view.map.members().filter(|member| *member == view.me || has_slots(member)).collect()
@@ -188,7 +192,7 @@ fn told_of(view: &View, ranges: &[(u16, u16, Member)]) -> Vec<Member> {
 fn slots(view: &Arc<View>, reply: &mut Encoder<'_>) {
     let map = &view.map;
     let ranges = ranges(map);
-    // There are thousands of ranges, and few members.
+    // Compute each ID once: there are thousands of ranges but few members.
     let ids: BTreeMap<Member, String> = map.members().map(|it| (it, id_of(map, it))).collect();
     reply.array(ranges.len());
     for (first, last, primary) in ranges {
@@ -237,7 +241,7 @@ fn shards(view: &Arc<View>, reply: &mut Encoder<'_>) {
     }
 }
 
-/// The lines of `CLUSTER NODES`.
+/// Formats the reply to `CLUSTER NODES`.
 fn nodes(view: &Arc<View>) -> String {
     let (map, mut text) = (&view.map, String::new());
     let ranges = ranges(map);
@@ -298,7 +302,7 @@ fn links(view: &Arc<View>, reply: &mut Encoder<'_>) {
     }
 }
 
-/// The error that sends a client to the primary of its key's slot.
+/// Builds the `MOVED` error that redirects a client to the primary of `slot`.
 pub(crate) fn moved(map: &Map, slot: Slot) -> Failure {
     let primary = map.slot(slot).primary.filter(|member| map.is_alive(*member));
     match primary.map(|member| endpoint_of(map, member)) {
@@ -309,6 +313,6 @@ pub(crate) fn moved(map: &Map, slot: Slot) -> Failure {
     }
 }
 
-/// What keys of several slots are answered with on this view.
+/// The error for keys that span several slots in the Redis Cluster view.
 pub(crate) const CROSS_SLOT: Failure =
     Failure::text("CROSSSLOT Keys in request don't hash to the same slot");

@@ -1,4 +1,4 @@
-//! `COMMAND`: the table of commands, as routers and shells read it.
+//! `COMMAND`: exposes the command table to cluster-aware clients and shells.
 
 use std::ops::Range;
 
@@ -31,7 +31,7 @@ pub(super) fn command<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// Answers the subcommands of a command, a line each.
+/// Appends the `HELP` reply of a command: the syntax and summary of each subcommand.
 pub(super) fn help<C: ShardLocks>(call: &mut Call<'_, '_, C>, id: CommandId) {
     let command = id.command();
     let mut reply = call.reply();
@@ -53,7 +53,7 @@ fn enabled<'a, C: ShardLocks>(
     COMMANDS.iter().filter(|command| !call.node.disabled_commands.has(command.id))
 }
 
-/// The enabled command, or `command|subcommand`, of this name.
+/// Looks up an enabled command by `name`, which may have the form `command|subcommand`.
 fn named<C: ShardLocks>(call: &Call<'_, '_, C>, name: &[u8]) -> Option<&'static Command> {
     let (name, sub) = match name.iter().position(|byte| *byte == b'|') {
         Some(bar) => (&name[..bar], Some(&name[bar + 1..])),
@@ -90,7 +90,7 @@ fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// The ten fields of a command.
+/// Appends the ten-element `COMMAND INFO` entry of a command.
 fn describe(command: &Command, reply: &mut Encoder<'_>) {
     let [first, last, step] = places(command.keys);
     reply.array(10);
@@ -111,7 +111,8 @@ fn describe(command: &Command, reply: &mut Encoder<'_>) {
     command.subcommands.iter().for_each(|sub| describe(sub, reply));
 }
 
-/// The first key, the last one, and the step between, as all key specifications together give them.
+/// Returns the first key position, the last key position and the step, combined over all key
+/// specifications.
 fn places(keys: &[KeySpec]) -> [i64; 3] {
     let signed = |place: usize| i64::try_from(place).unwrap_or(0);
     match (keys.first(), keys.last()) {
@@ -199,7 +200,8 @@ fn document(command: &Command, reply: &mut Encoder<'_>) {
     }
 }
 
-/// The arguments as Redis 7.2 describes them; `specs` are the key specifications of those to come.
+/// Appends the argument descriptions in the format of Redis 7.2. `specs` holds the indices of the
+/// key specifications not yet assigned to an argument.
 fn document_arguments(arguments: &[Argument], specs: &mut Range<usize>, reply: &mut Encoder<'_>) {
     reply.array(arguments.len());
     for argument in arguments {
@@ -264,14 +266,14 @@ fn list<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
             _ => return Err(Failure::SYNTAX),
         }
     }
-    // An array in either version of the protocol, as in Redis.
+    // As in Redis, the reply is an array in both RESP2 and RESP3.
     let mut reply = call.reply();
     reply.array(names.len());
     names.iter().for_each(|command| reply.bulk(command.name.as_bytes()));
     Ok(())
 }
 
-/// `COMMAND GETKEYS command [argument …]`, with what is done with each key if `are_flags_wanted`.
+/// `COMMAND GETKEYS command [argument …]`. Includes each key's access flags if `are_flags_wanted`.
 fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>, are_flags_wanted: bool) -> Done {
     let asked: Args<'_> = call.args.from(2);
     let command =
@@ -285,7 +287,7 @@ fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>, are_flags_wanted: bool) -> Do
     }
     let words: Vec<usize> = asked.key_idxs(command).collect();
     let access = |word: usize| {
-        // As Redis, which looks at the words of SET: without GET it does not read.
+        // As in Redis, the flags of `SET` depend on its arguments: it reads only with `GET`.
         let is_get = |idx: usize| asked.is(idx, "get");
         if command.id == CommandId::Set {
             let does_read = (3..asked.len()).any(is_get);

@@ -1,4 +1,4 @@
-//! `CONFIG`: the settings that Redis clients ask for, under the names of Redis.
+//! `CONFIG`: the settings that Redis clients query, under their Redis names.
 
 use std::ops::RangeInclusive;
 use std::sync::atomic::Ordering;
@@ -17,14 +17,14 @@ use ringhold_types::limits::DATABASES;
 use ringhold_types::slot::{SLOTS, Slot};
 use ringhold_wire::resp::table::CommandId;
 
-/// Changes a setting; the error says what it takes.
+/// Applies a new value to a setting. The error describes the accepted values.
 type Change = fn(&NodeState, &str) -> Result<(), String>;
 
-/// A setting under its name of Redis.
+/// A setting, identified by its Redis name.
 struct Setting {
     name: &'static str,
     get: fn(&NodeState) -> String,
-    /// How it is changed while the node runs; `None`: it is not.
+    /// Changes the setting at run time. `None` if the setting is immutable.
     set: Option<Change>,
 }
 
@@ -55,7 +55,7 @@ const SETTINGS: &[Setting] = &[
             node.budget.set_limit(bytes).map_err(|error| error.to_string())
         }),
     },
-    // No client is closed for what all of them hold.
+    // Clients are never evicted for their combined memory use.
     fixed("maxmemory-clients", |_| "0".to_owned()),
     Setting {
         name: "maxmemory-eviction-tenacity",
@@ -68,7 +68,8 @@ const SETTINGS: &[Setting] = &[
     Setting {
         name: POLICY,
         get: |node| policy(node).to_owned(),
-        // The shards are told by `set`, which can reach them.
+        // Only validates. The `set` handler applies the policy, because it has access to the
+        // shards.
         set: Some(|_, text| match text {
             EVICTION | NO_EVICTION => Ok(()),
             _ => {
@@ -102,20 +103,20 @@ const SETTINGS: &[Setting] = &[
     },
 ];
 
-/// The greatest number that Redis takes for most settings.
+/// The upper bound that Redis accepts for most settings.
 const INT_MAX: u64 = i32::MAX as u64;
 
 const POLICY: &str = "maxmemory-policy";
 const EVICTION: &str = "allkeys-lfu";
 const NO_EVICTION: &str = "noeviction";
 
-/// Redis's word for what becomes of entries when memory is full: `noeviction` when no database evicts.
+/// Returns the Redis name of the eviction policy: `noeviction` if no database evicts.
 pub(super) fn policy(node: &NodeState) -> &'static str {
     let mut databases = node.namespaces.all().into_iter().filter(|row| row.id.0 < DATABASES);
     if databases.any(|row| row.terms.is_evicted) { EVICTION } else { NO_EVICTION }
 }
 
-/// Switches the eviction of all databases, or of none: what was switched is switched back when a shard has no room.
+/// Enables or disables eviction for all databases. Rolls back if a shard runs out of memory.
 fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, is_evicted: bool) -> Done {
     let mut switched = Vec::new();
     for id in (0..DATABASES).map(NamespaceId) {
@@ -124,7 +125,7 @@ fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, is_evicted: bool) -> Do
         if let Err(error) = tell_shards(call, &row) {
             for id in switched {
                 if let Some(row) = call.node.namespaces.set_evicted(id, !is_evicted) {
-                    // What a shard has no room for it was not told before.
+                    // A shard that has no memory for the rollback never received the change.
                     let _is_told: Result<(), _> = tell_shards(call, &row);
                 }
             }
@@ -134,13 +135,13 @@ fn set_policy<C: ShardLocks>(call: &mut Call<'_, '_, C>, is_evicted: bool) -> Do
     Ok(())
 }
 
-/// Tells every shard the settings of a database. What is over a quota goes with later ticks.
+/// Applies a database's settings to every shard. Later ticks evict any excess over the quota.
 fn tell_shards<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     row: &Namespace,
 ) -> Result<(), UpdateError> {
     let now = call.now;
-    // The first slots are in one shard each.
+    // The first N slots map to the N shards, one each.
     for slot in (0..SLOTS).filter_map(Slot::new).take(call.access.cells().count()) {
         call.access.write(slot, |cell, cells| {
             let shards = u64::try_from(cells.count()).unwrap_or(u64::MAX);
@@ -153,7 +154,7 @@ fn tell_shards<C: ShardLocks>(
     Ok(())
 }
 
-/// A number within a range; the error says what is wrong with it in the words of Redis.
+/// Parses an integer within `range`. The error messages match those of Redis.
 fn within(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
     let number =
         number::parse_i64(text.as_bytes()).ok_or("argument couldn't be parsed into an integer")?;
@@ -162,7 +163,7 @@ fn within(text: &str, range: RangeInclusive<u64>) -> Result<u64, String> {
     })
 }
 
-/// A number of bytes as `redis.conf` writes it: `100mb` is 100 × 2^20, `100m` is 100 × 10^6.
+/// Parses a byte count in `redis.conf` notation: `100mb` is 100 × 2^20, `100m` is 100 × 10^6.
 fn memory(text: &str) -> Option<u64> {
     let text = text.to_ascii_lowercase();
     let digits = text.trim_end_matches(|byte: char| byte.is_ascii_alphabetic());
@@ -215,7 +216,8 @@ fn get<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// All settings or none: when a value is refused, those before it are as they were.
+/// `CONFIG SET`: applies all settings or none. If a value is rejected, earlier changes are rolled
+/// back.
 fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if !call.args.len().is_multiple_of(2) {
         return Err(Failure::SYNTAX);
@@ -236,7 +238,7 @@ fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         names.push(setting.name);
         match setting.set {
             Some(change) => changes.push((setting, change, value)),
-            // A client that insists on what is so anyway need not fail.
+            // Setting an immutable parameter to its current value succeeds.
             None if (setting.get)(call.node) == value => {}
             None => return Err(refused(setting, "can't set immutable config")),
         }
@@ -259,7 +261,7 @@ fn set<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
             is_evicted = Some(value == EVICTION);
         }
     }
-    // Last: shards are told, and what they did is not undone.
+    // Apply the policy last, because its effects on the shards cannot be undone.
     if let Some(is_evicted) = is_evicted
         && let Err(failure) = set_policy(call, is_evicted)
     {

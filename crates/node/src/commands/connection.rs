@@ -1,4 +1,4 @@
-//! Commands about the connection itself.
+//! Connection commands: handshake, authentication, database selection and reset.
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
 use ringhold_wire::resp::Protocol;
@@ -10,10 +10,10 @@ use crate::error::Failure;
 use crate::number;
 use crate::shard::access::ShardLocks;
 
-/// The version of Redis whose behaviour clients may count on.
+/// The Redis version that the node reports and whose behavior clients can rely on.
 pub(super) const REDIS_VERSION: &str = "7.2.5";
 
-/// The longest name of a connection, in bytes.
+/// Maximum length of a connection name, in bytes.
 const NAME_LEN_MAX: usize = 256;
 
 const WRONG_PASSWORD: Failure =
@@ -37,13 +37,13 @@ pub(super) fn echo<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// `QUIT`; the connection closes after the answer.
+/// `QUIT`: the connection closes after the reply.
 pub(super) fn quit<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     call.reply().ok();
     Ok(())
 }
 
-/// `RESET`: the connection is as it was when it was accepted, its number and library excepted.
+/// `RESET`: restores the connection's initial state, except for its ID and library information.
 pub(super) fn reset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     forget_watched(call.session, call.access);
     call.session.reset();
@@ -147,7 +147,8 @@ pub(super) fn hello<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// A name that a client gives: no spaces, nothing that breaks a line of `CLIENT LIST`.
+/// Validates a client-supplied name. Spaces and non-printable characters are rejected because they
+/// would break the output of `CLIENT LIST`.
 pub(super) fn valid_name(name: &[u8]) -> Result<Box<str>, Failure> {
     let is_valid = name.len() <= NAME_LEN_MAX && name.iter().all(u8::is_ascii_graphic);
     let name = std::str::from_utf8(name).ok().filter(|_| is_valid);

@@ -1,4 +1,4 @@
-//! The string commands that count.
+//! String commands that increment or decrement a number.
 
 use ringhold_store::entry::{Decision, EntryRef, Value, ValueRef};
 
@@ -36,7 +36,7 @@ pub(super) fn decrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     add(call, by)
 }
 
-/// Adds `by` to the counter that is argument 1; a missing one begins at 0, the time to live stays.
+/// Adds `by` to the counter named by argument 1 and keeps its TTL. A missing key counts as 0.
 fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> Done {
     let target = call.target(1, ValueType::String);
     let addition = Addition { by, first: Some(by), terms: keep_ttl(call), is_end_kept: true };
@@ -49,7 +49,7 @@ fn add<C: ShardLocks>(call: &mut Call<'_, '_, C>, by: i64) -> Done {
     Ok(())
 }
 
-/// `INCRBYFLOAT key increment`: 64-bit floating point, where Redis has 80 bits.
+/// `INCRBYFLOAT key increment`: uses 64-bit floating point, whereas Redis uses 80 bits.
 pub(super) fn incrbyfloat<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let by = number::parse_f64(call.args.get(2)).ok_or(NOT_FLOAT)?;
     let (target, terms) = (call.target(1, ValueType::String), keep_ttl(call));

@@ -1,4 +1,4 @@
-//! The commands about the time to live of a key. A change of it keeps the entry's version.
+//! Commands that read or change a key's TTL. Changing the TTL does not change the entry's version.
 
 use ringhold_store::entry::{Decision, Outcome};
 use ringhold_types::entry::Deadlines;
@@ -31,8 +31,8 @@ pub(super) fn pexpiretime<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     answer(call, |deadline, _| deadline)
 }
 
-/// Answers what `figure` makes of the deadline of argument 1 and the time, both in milliseconds since 1970; -1: it has
-/// none, -2: no such key.
+/// Replies with `figure(deadline, now)` for the key in argument 1, where both times are Unix
+/// milliseconds. Replies -1 if the key has no TTL and -2 if it does not exist.
 fn answer<C: ShardLocks>(call: &mut Call<'_, '_, C>, figure: impl Fn(i64, i64) -> i64) -> Done {
     let number = call.read(call.target(1, ValueType::Any), Usage::Peek, |entry, clock, _| {
         entry.deadlines().hard.map_or(-1, |hard| figure(millis(hard), millis(clock)))
@@ -48,7 +48,7 @@ pub(super) fn persist<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     })
 }
 
-/// When a new deadline is taken.
+/// The `NX`, `XX`, `GT` and `LT` options, which decide whether a new deadline is applied.
 #[derive(Clone, Copy, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "words of a command, in many combinations")]
 struct Condition {
@@ -85,7 +85,8 @@ impl Condition {
         Ok(condition)
     }
 
-    /// Whether `next` may take the place of `present`, where none counts as the end of time.
+    /// Returns whether the deadline `next` may replace `present`. A missing deadline counts as
+    /// infinite.
     fn allows(self, present: Option<UnixTime>, next: i64) -> bool {
         let present = present.map(|time| i64::try_from(time.as_millis()).unwrap_or(i64::MAX));
         !(self.if_none && present.is_some()
@@ -136,7 +137,7 @@ fn set_deadline<C: ShardLocks>(
         if !condition.allows(deadlines.hard, deadline) {
             Decision::Keep
         } else if deadline <= millis(clock) {
-            // Its time is over at once.
+            // The deadline has already passed.
             Decision::Delete
         } else {
             Decision::Touch(Deadlines { hard: Some(UnixTime(until)), soft: None })
@@ -144,12 +145,13 @@ fn set_deadline<C: ShardLocks>(
     })
 }
 
-/// In milliseconds since 1970.
+/// Converts a time to Unix milliseconds.
 fn millis(time: UnixTime) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// Does with argument 1 what `decide` makes of its deadlines and the clock of its slot; answers whether that was anything.
+/// Passes the deadlines of the key in argument 1 and its slot's clock to `decide`, and applies the
+/// decision. Replies 1 if the entry changed, otherwise 0.
 fn change<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     decide: impl Fn(Deadlines, UnixTime) -> Decision<'static>,

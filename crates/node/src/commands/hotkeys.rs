@@ -1,7 +1,11 @@
-//! `HOTKEYS`, as in Redis 8.6: a session that measures which keys take most.
+//! `HOTKEYS`, as in Redis 8.6: a tracking session that finds the keys with the most CPU time or
+//! network traffic.
 //!
-//! Where all nodes are shown as one, each of them measures, and `GET` has a map for each. There the same `START` again changes nothing, as nodes may be asked twice; one that is
-//! refused since a node measures something else may have begun on others: `STOP` ends all. `GET /v1/hotkeys` tells the same of late without a session.
+//! In the view where any node serves all keys, every node tracks its own keys and `GET` returns one
+//! map per node. Repeating the same `START` has no effect there, because a node may receive the
+//! command twice. A `START` that fails because one node runs a different session may still have
+//! started on other nodes; `STOP` ends them all. `GET /v1/hotkeys` reports recent hot keys without
+//! a session.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,7 +21,7 @@ use crate::error::Failure;
 use crate::load::{Amounts, HotKey, Measure, Plan, Told};
 use crate::shard::access::ShardLocks;
 
-/// The most keys that are told, and the longest session in seconds.
+/// Maximum number of keys reported, and maximum session duration in seconds.
 const COUNT_MAX: i64 = 64;
 const DURATION_MAX: i64 = 1_000_000;
 const METRICS: [&str; 2] = ["cpu", "net"];
@@ -68,7 +72,7 @@ pub(super) fn hotkeys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// What this process has used of processors: itself, and the system for it, in microseconds.
+/// Returns the user and system CPU time of this process, in microseconds.
 fn cpu<C: ShardLocks>(call: &Call<'_, '_, C>) -> [u64; 2] {
     let process = &call.node.process;
     [&process.cpu_user_us, &process.cpu_system_us].map(|gauge| gauge.load(Relaxed))
@@ -126,7 +130,8 @@ fn plan<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<Plan, Failure> {
     Ok(plan)
 }
 
-/// The slots that these words name, if this node has each, and each is named once.
+/// Parses the arguments in `words` as slots. Each slot must belong to this node and appear only
+/// once.
 fn own_slots<C: ShardLocks>(
     call: &Call<'_, '_, C>,
     words: std::ops::Range<usize>,
@@ -157,7 +162,7 @@ fn bytes(amounts: &Amounts) -> i64 {
     whole(amounts[Measure::BytesIn as usize] + amounts[Measure::BytesOut as usize])
 }
 
-/// A list with the one map that `HOTKEYS GET` has of a node.
+/// Appends this node's `HOTKEYS GET` reply: an array that holds one map.
 fn tell(told: &Told, slots: &SlotSet, reply: &mut Encoder<'_>) {
     let [all, selected] = &told.totals;
     let millis = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
@@ -207,7 +212,7 @@ fn tell(told: &Told, slots: &SlotSet, reply: &mut Encoder<'_>) {
     }
     for ((name, keys), _) in lists {
         reply.bulk(name.as_bytes());
-        // Processor time is measured in nanoseconds.
+        // CPU time is measured in nanoseconds but reported in microseconds.
         let unit = if name == "by-cpu-time-us" { 1000.0 } else { 1.0 };
         tell_keys(keys, unit, reply);
     }

@@ -1,4 +1,4 @@
-//! Execution of HTTP requests on keys.
+//! Handlers for HTTP requests on keys.
 
 mod answer;
 mod lease;
@@ -28,22 +28,23 @@ use crate::state::NodeState;
 use crate::stats::{Counter, Counts};
 use ringhold_store::entry::EntryRef;
 
-/// The bytes of one request.
+/// The raw bytes of one request, with the results of routing it.
 #[derive(Debug)]
 pub struct Parts<'a> {
-    /// Its head.
+    /// The request line and header fields.
     pub head: &'a [u8],
-    /// Its body.
+    /// The buffered request body.
     pub body: &'a [u8],
-    /// Slot and hash of its key.
+    /// Slot and hash of the request's key.
     pub at: KeyHash,
-    /// The body that was received into the store's pages, if it was.
+    /// The body, if it was streamed into the store's pages.
     pub large: Option<LargeArg>,
-    /// Whether another member has let the client in.
+    /// Whether another member has already authorized the client.
     pub is_trusted: bool,
 }
 
-/// A body over the limit of values: the connection closes, since the body is not read.
+/// Returns the error for a body over the value size limit. The connection closes because the body
+/// is not read.
 #[must_use]
 pub fn too_large() -> Refusal {
     Refusal {
@@ -57,7 +58,7 @@ pub fn too_large() -> Refusal {
     }
 }
 
-/// All clients together hold too many bytes, and nothing moves: this request is not waited for.
+/// Returns the error for a request that timed out while the buffer budget was exhausted.
 #[must_use]
 pub fn crowded() -> Refusal {
     Refusal {
@@ -68,7 +69,7 @@ pub fn crowded() -> Refusal {
     }
 }
 
-/// Nobody could execute the request: its slot has no live copy, or its primary is not ready.
+/// Returns the error for a request whose slot has no live replica, or whose primary is not ready.
 #[must_use]
 pub fn not_served() -> Refusal {
     Refusal {
@@ -80,7 +81,8 @@ pub fn not_served() -> Refusal {
     }
 }
 
-/// Nobody could execute the request, and the cluster cannot decide who is to.
+/// Returns the error for a request whose slot is unavailable while there is no quorum to assign a
+/// primary.
 #[must_use]
 pub fn down() -> Refusal {
     Refusal {
@@ -91,7 +93,7 @@ pub fn down() -> Refusal {
     }
 }
 
-/// A write was not executed, since there are fewer copies of the key's slot than the cluster was told to have.
+/// Returns the error for a write that was rejected because the slot has too few in-sync replicas.
 #[must_use]
 pub fn too_few_copies() -> Refusal {
     Refusal {
@@ -103,7 +105,7 @@ pub fn too_few_copies() -> Refusal {
     }
 }
 
-/// The request was executed, and whether that lasts is not known.
+/// Returns the error for a write that was executed but may not survive a failover.
 #[must_use]
 pub fn in_doubt() -> Refusal {
     Refusal {
@@ -115,7 +117,7 @@ pub fn in_doubt() -> Refusal {
     }
 }
 
-/// The request comes too slowly and is not waited for any longer.
+/// Returns the error for a request whose bytes arrived too slowly.
 #[must_use]
 pub fn too_slow() -> Refusal {
     Refusal {
@@ -126,7 +128,7 @@ pub fn too_slow() -> Refusal {
     }
 }
 
-/// There are too many connections: this one is closed.
+/// Returns the error for a connection over the connection limit. The connection closes.
 #[must_use]
 pub fn too_many_connections() -> Refusal {
     Refusal {
@@ -137,7 +139,7 @@ pub fn too_many_connections() -> Refusal {
     }
 }
 
-/// Executes one request; what becomes of its connection.
+/// Decodes, authorizes and executes one request. Returns whether the connection stays open.
 pub fn request<C: ShardLocks>(
     parts: Parts<'_>,
     access: &mut Access<'_, C>,
@@ -170,7 +172,7 @@ pub fn request<C: ShardLocks>(
     serve(&Request { namespace, ..request }, parts, access, (node, now), counts, out)
 }
 
-/// The number of the namespace that a request names.
+/// Returns the ID of the request's namespace, or `None` if the namespace does not exist.
 #[must_use]
 pub fn namespace_of(request: &Request<'_>, node: &NodeState) -> Option<NamespaceId> {
     request
@@ -178,7 +180,8 @@ pub fn namespace_of(request: &Request<'_>, node: &NodeState) -> Option<Namespace
         .map_or(Some(request.namespace), |name| node.namespaces.id_of(&name_of(name)))
 }
 
-/// Executes a request that was checked when it was decoded; what becomes of its connection.
+/// Executes a request that was already validated during decoding. Returns whether the connection
+/// stays open.
 pub fn plain<C: ShardLocks>(
     plain: &Plain,
     parts: Parts<'_>,
@@ -192,8 +195,11 @@ pub fn plain<C: ShardLocks>(
     serve(&request, parts, access, (node, now), counts, out)
 }
 
-/// Answers a plain `GET` or `HEAD` with what was looked up when its slot's clock said `clock`; what becomes of its connection. `None`, and nothing
-/// appended, when the entry's time is over: that has to be made a change first.
+/// Appends the response to a plain `GET` or `HEAD`, given the result of a lookup made at slot time
+/// `clock`. Returns whether the connection stays open.
+///
+/// Returns `None` and appends nothing if the full handler has to run instead: an expired entry must
+/// be deleted through the log first, and a value of another type is an error.
 #[inline]
 pub fn answer_read(
     lookup: Lookup<'_>,
@@ -257,7 +263,7 @@ fn serve<C: ShardLocks>(
     answer.fate
 }
 
-/// Answers a request that could not be decoded.
+/// Appends the error response for a request that could not be decoded.
 pub fn refused(refusal: &Refusal, node: &NodeState, out: &mut Output) -> Disposition {
     let fate = if refusal.used.is_some() { Disposition::Open } else { Disposition::Close };
     let mut answer = Answer {
@@ -273,20 +279,22 @@ pub fn refused(refusal: &Refusal, node: &NodeState, out: &mut Output) -> Disposi
     fate
 }
 
-/// Whether the body of a request may be received: who may not send it is told so when it is there, and takes no memory
-/// until then.
+/// Returns whether the request is authorized, so that its body may be streamed into the store. An
+/// unauthorized request takes no store memory, and is rejected once its body has arrived.
 #[must_use]
 pub fn may_send(request: &Request<'_>, node: &NodeState) -> bool {
     denied(request, node).is_none()
 }
 
-/// Why a request may not be served to whom sent it, if so.
+/// Returns the error for an unauthorized request, or `None` if access is allowed.
 fn denied(request: &Request<'_>, node: &NodeState) -> Option<Refusal> {
     refusal_of_access(request.host, request.origin, request.authorization, node)
 }
 
-/// Why a request with these fields may not be served, if so: a name that is not this node's, a page of another site, a
-/// missing or wrong password.
+/// Checks the `Host`, `Origin` and `Authorization` header fields.
+///
+/// Returns an error for a host name that is not this node's, a cross-origin request, or a missing
+/// or wrong password.
 #[must_use]
 pub fn refusal_of_access(
     host: Option<&[u8]>,
@@ -318,14 +326,15 @@ pub fn refusal_of_access(
     None
 }
 
-/// Whether a page of this `Origin` (RFC 6454, 7) came from where its request goes: from this node, by the same name and port.
+/// Returns whether the request is same-origin: `Origin` (RFC 6454, 7) has the same name and port as
+/// `Host`.
 fn is_own_page(origin: &[u8], host: Option<&[u8]>) -> bool {
     let authority = origin.strip_prefix(b"http://").or_else(|| origin.strip_prefix(b"https://"));
     host.zip(authority).is_some_and(|(host, authority)| host.eq_ignore_ascii_case(authority))
 }
 
-/// Whether a `Host` is an IP address, `localhost` or a configured name; anything else may be a name that a foreign
-/// page had pointed at this machine (DNS rebinding).
+/// Returns whether `Host` is an IP address, `localhost` or a configured name. Any other name could
+/// be one that a malicious site has pointed at this machine (DNS rebinding).
 fn is_our_name(host: &[u8], node: &NodeState) -> bool {
     let Ok(host) = std::str::from_utf8(host) else { return false };
     if let Some(literal) = host.strip_prefix('[') {
@@ -383,7 +392,7 @@ fn read<C: ShardLocks>(
     }
 }
 
-/// Whether a write's preconditions hold for the entry that is there (RFC 9110, 13.2.2).
+/// Returns whether a write's preconditions hold for the current entry version (RFC 9110, 13.2.2).
 fn holds(request: &Request<'_>, old: Option<Version>) -> bool {
     let names = |list, comparison| {
         old.is_some_and(|Version(version)| names_version(list, version, comparison))
@@ -392,13 +401,14 @@ fn holds(request: &Request<'_>, old: Option<Version>) -> bool {
         && !request.if_none_match.as_deref().is_some_and(|list| names(list, Comparison::Weak))
 }
 
-/// How long what a request writes lives.
+/// Returns the TTL options that the request specifies.
 fn terms_of(request: &Request<'_>, default_ttl: Option<Duration>) -> Terms {
     let lifetime = request.ttl.map_or(Lifetime::Default, Lifetime::For);
     Terms { lifetime, stale_for: request.stale_for, default_ttl }
 }
 
-/// The content type of a body; `None` when it is too long and that was answered.
+/// Returns the content type to store with the body. If it is too long, appends an error response
+/// and returns `None`.
 fn content_type_of(request: &Request<'_>, answer: &mut Answer<'_>) -> Option<OwnContentType> {
     let kept = answer.node.content_types.keep(request.content_type, request.content_encoding).ok();
     if kept.is_none() {
@@ -453,7 +463,7 @@ fn delete<C: ShardLocks>(
 ) {
     let target = Target { key, value_type: ValueType::Any, now };
     match ops::delete(access, target, |old| holds(request, old.map(EntryRef::version))) {
-        // Preconditions say nothing of what would fail without them (RFC 9110, 13.2.1).
+        // Preconditions are ignored if the request would fail without them (RFC 9110, 13.2.1).
         Ok(Found { version: None, .. }) if request.is_strict => answer.missing(),
         Ok(Found { is_deleted: true, .. }) => answer.head(204).end(),
         Ok(Found { version, .. }) => answer.precondition_failed(version),

@@ -1,4 +1,5 @@
-//! `INFO`: the sections and fields that exporters, health checks and frameworks read, in the form of Redis 7.2.
+//! `INFO`: the sections and fields that exporters, health checks and frameworks read, in the format
+//! of Redis 7.2.
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
 use std::fmt::Write as _;
@@ -16,10 +17,10 @@ use crate::shard::Removed;
 use crate::shard::access::ShardLocks;
 use crate::stats::{Calls, Counter};
 
-/// What writes a section.
+/// A function that writes one section.
 type Section<C> = fn(&Call<'_, '_, C>, &mut Lines);
 
-/// The lines of a section.
+/// The `field:value` lines of a section.
 #[derive(Default)]
 struct Lines(String);
 
@@ -32,7 +33,7 @@ impl Lines {
 
 /// `INFO [section …]`
 pub(super) fn info<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
-    // Name, heading, whether it is there when nothing is asked for, and what writes it.
+    // Name, heading, whether the section is included by default, and its writer.
     let sections: [(&str, &str, bool, Section<C>); 12] = [
         ("server", "Server", true, server),
         ("clients", "Clients", true, clients),
@@ -114,7 +115,7 @@ fn clients<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("total_watched_keys", watched);
 }
 
-/// A number of bytes as people read it.
+/// Formats a byte count for the `_human` fields, such as `1.50M`.
 #[expect(clippy::cast_precision_loss, reason = "two digits behind the point")]
 fn human(bytes: u64) -> String {
     let units = ["B", "K", "M", "G", "T"];
@@ -126,7 +127,7 @@ fn human(bytes: u64) -> String {
     if unit == 0 { format!("{bytes}B") } else { format!("{size:.2}{}", units[unit]) }
 }
 
-/// A number of bytes in units of 1024, with two digits behind the point.
+/// Formats a byte count as KiB with two decimal places.
 fn kibibytes(bytes: u64) -> String {
     format!("{}.{:02}", bytes / 1024, bytes % 1024 * 100 / 1024)
 }
@@ -158,7 +159,7 @@ fn memory<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     let mut client_bytes = 0;
     node.clients.each(|record| client_bytes += record.memory_len());
     lines.add("mem_clients_normal", client_bytes);
-    // What there is none of.
+    // These fields describe Redis features that Ringhold does not have.
     for field in [
         "used_memory_startup",
         "used_memory_lua",
@@ -274,7 +275,8 @@ fn cpu<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("used_cpu_user_children", "0.000000");
 }
 
-/// Time is not measured per command, so that none pays for a reading of the clock: it is 0.
+/// Writes per-command call counts. Times are reported as 0, because measuring them would add a
+/// clock read to every command.
 fn commandstats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     for Calls { name, calls, rejected, failed } in call.node.stats.calls() {
         lines.add(
@@ -286,7 +288,7 @@ fn commandstats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     }
 }
 
-/// Errors by the word that they begin with.
+/// Writes error counts by error code.
 fn errorstats<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     for (code, count) in call.node.stats.errors() {
         lines.add(&format!("errorstat_{code}"), format_args!("count={count}"));

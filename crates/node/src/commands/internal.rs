@@ -1,4 +1,5 @@
-//! `CLUSTER KEY-…`: what a primary executes for a command in rounds ([`crate::routing::multi_step`]). Clients cannot send these.
+//! `CLUSTER KEY-…`: the steps that a primary executes for a multi-step command
+//! ([`crate::routing::multi_step`]). Clients cannot send these subcommands.
 //!
 //! The formats are in docs/protocol/peer.md.
 
@@ -21,7 +22,8 @@ use crate::shard::watch::Token;
 use crate::shard::{Key, content_types};
 use crate::state::NodeState;
 
-/// An entry without its key and value. Two are equal only if neither the value nor the time to live differs.
+/// The metadata of an entry. Two headers are equal only if the value and the TTL are both
+/// unchanged.
 struct Header {
     version: Version,
     kind: u8,
@@ -34,7 +36,7 @@ struct Header {
 encoded_struct!(Header { version, kind, client_flags, soft_ms, hard_ms, content_type });
 
 impl Header {
-    /// The bytes of an entry's; none if there is no entry.
+    /// Returns the encoded header of `entry`, or no bytes if there is no entry.
     fn bytes_of(entry: Option<EntryRef<'_>>, node: &NodeState) -> Vec<u8> {
         let Some(entry) = entry else { return Vec::new() };
         let header = Self {
@@ -56,20 +58,20 @@ impl Header {
     }
 }
 
-/// Whether a command is one of these.
+/// Returns whether a command is a `CLUSTER KEY-…` subcommand.
 pub(super) fn is_of_round(id: CommandId, args: Args<'_>) -> bool {
     id == CommandId::Cluster
         && args.get(1).get(..4).is_some_and(|it| it.eq_ignore_ascii_case(b"key-"))
 }
 
-/// Executes one of these.
+/// Executes a `CLUSTER KEY-…` subcommand.
 pub(super) fn run<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     match call.args.get(1).to_ascii_lowercase().as_slice() {
         b"key-export" => export(call),
         b"key-import" => import(call)?,
         b"key-delete" => delete(call)?,
         b"key-watch" => watch(call),
-        // It was checked before the first command of its transaction.
+        // `guards_hold` checked the guard before the transaction's first command ran.
         b"key-guard" => call.reply().ok(),
         _ => return Err(Failure::SYNTAX),
     }
@@ -142,7 +144,10 @@ fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     call.reply().bulk(&token.to_bytes());
 }
 
-/// Checks each `CLUSTER KEY-GUARD key token` of a transaction whose shards are held, and ends its watch; whether no key was changed.
+/// Checks every `CLUSTER KEY-GUARD key token` in a transaction and ends its watch. Returns whether
+/// all guarded keys are unchanged.
+///
+/// The transaction's shards must be locked.
 pub(super) fn guards_hold<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     let mut is_changed = false;
     for (_, args) in

@@ -1,4 +1,4 @@
-//! The commands on keys, whatever their values are.
+//! Commands that work on keys of any value type.
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
 use std::sync::Arc;
@@ -50,10 +50,10 @@ fn count_present<C: ShardLocks>(call: &mut Call<'_, '_, C>, usage: Usage) -> Don
     Ok(())
 }
 
-/// The names of kinds of values, by their numbers in the store.
+/// Names of the value types, indexed by their number in the store.
 const KINDS: [&str; 5] = ["string", "hash", "set", "zset", "list"];
 
-/// The name of a kind of value, as `TYPE` answers it.
+/// Returns the name of a value type, as `TYPE` reports it.
 pub(super) fn kind_name(kind: u8) -> &'static str {
     KINDS.get(usize::from(kind)).copied().unwrap_or("unknown")
 }
@@ -98,7 +98,8 @@ pub(super) fn copy<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// The database that a `COPY` in `namespace` writes to, and whether it may replace an entry.
+/// Parses the options of a `COPY` issued in `namespace`. Returns the destination database and
+/// whether `REPLACE` is set.
 pub(crate) fn copy_options(
     args: Args<'_>,
     namespace: NamespaceId,
@@ -119,7 +120,8 @@ pub(crate) fn copy_options(
     Ok((database, may_replace))
 }
 
-/// Writes the entry of argument 1 to `target`, whose entry is replaced if `may_replace`; whether it did.
+/// Copies the entry of argument 1 to `target` and returns whether it was copied. An existing target
+/// is overwritten only if `may_replace`.
 fn copy_entry<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     target: Key<'_>,
@@ -137,7 +139,7 @@ fn copy_entry<C: ShardLocks>(
     Ok(true)
 }
 
-/// An entry without its key.
+/// An owned snapshot of an entry's value and metadata.
 struct Content {
     value: Held,
     kind: u8,
@@ -160,7 +162,7 @@ impl Held {
     }
 }
 
-/// The entry of a key; `None` when there is none.
+/// Returns a snapshot of the entry at `source`, or `None` if the key does not exist.
 fn content_of<C: ShardLocks>(call: &Call<'_, '_, C>, source: Key<'_>) -> Option<Content> {
     let now = call.now;
     call.access.read(source.at.slot, |cell| match cell.peek(source, now) {
@@ -182,7 +184,8 @@ fn is_present<C: ShardLocks>(call: &Call<'_, '_, C>, key: Key<'_>) -> bool {
     call.access.read(key.at.slot, |cell| matches!(cell.peek(key, call.now), Lookup::Hit(_)))
 }
 
-/// Gives the entry of argument 1 the key of argument 2, whose entry is replaced if `may_replace`; whether it did.
+/// Moves the entry of argument 1 to the key in argument 2 and returns whether it was moved. An
+/// existing target is overwritten only if `may_replace`.
 fn move_entry<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     may_replace: bool,

@@ -1,9 +1,9 @@
-//! The commands on all keys of a database.
+//! Commands that cover all keys of a database.
 //!
-//! The walk goes slot by slot in the order of their numbers and, within a slot, in the order of the keys' hashes. A
-//! `SCAN` cursor is that place: the slot in the upper bits, 26 bits of the hash below. It means the same on every node
-//! and after a failover, and a key that is there from the first call to the last is listed whatever is written
-//! meanwhile.
+//! A scan visits slots in ascending order, and the keys of a slot in hash order. A `SCAN` cursor
+//! encodes a position in that order: the slot in the upper bits and 26 bits of the hash in the
+//! lower bits. A cursor is therefore valid on every node and after a failover. A key that exists
+//! for the whole scan is returned regardless of concurrent writes.
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
 use ringhold_store::entry::EntryRef;
@@ -20,46 +20,47 @@ use crate::number;
 use crate::shard::ShardState;
 use crate::shard::access::{Access, ShardLocks};
 
-/// The bits of a cursor below the slot.
+/// Number of cursor bits that hold the hash fragment.
 const FRAGMENT_BITS: u32 = 26;
-/// The keys that `SCAN` looks at when the client says nothing, as in Redis.
+/// Default number of keys that one `SCAN` examines, as in Redis.
 const COUNT_DEFAULT: u64 = 10;
-/// The most keys that one `SCAN` looks at, however many the client asks for.
+/// Maximum number of keys that one `SCAN` examines, regardless of `COUNT`.
 const COUNT_MAX: u64 = 1_000_000;
-/// The keys that `KEYS` looks at before others have their turn: about two milliseconds.
+/// Number of keys that `KEYS` examines before it yields to other connections (about 2 ms).
 pub(crate) const KEYS_STEP: u64 = 10_000;
-/// After so many slots without entries the others are looked for all at once, which takes about as long as those did.
+/// Number of empty slots after which a scan lists the remaining non-empty slots in one pass. That
+/// pass costs about as much as visiting this many empty slots.
 const EMPTY_MAX: u64 = 2048;
-/// The most bytes of keys that one `SCAN` answers, in bytes; beyond it the call ends early.
+/// Maximum total length of the keys in one `SCAN` reply, in bytes. The call ends early beyond it.
 const PAGE_LEN_MAX: usize = 16 * 1024 * 1024;
 
-/// A place in the walk over all keys of a namespace.
+/// A position in a scan over all keys of a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// The slot.
+    /// The slot being scanned.
     pub slot: Slot,
-    /// The first fragment that has not been visited.
+    /// The first hash fragment that has not been visited.
     pub fragment: u32,
 }
 
 impl Place {
-    /// Where the walk begins.
+    /// The position at which a scan starts.
     pub const START: Self = Self { slot: Slot::MIN, fragment: 0 };
 
-    /// The place of a key.
+    /// Returns the position of a key.
     #[must_use]
     pub fn of_key(key: &[u8], seed: HashSeed) -> Self {
         let at = seed.key(key);
         Self { slot: at.slot, fragment: at.fragment() }
     }
 
-    /// The place as a number; 0 is the start.
+    /// Encodes the position as a cursor. Cursor 0 is the start.
     #[must_use]
     pub fn cursor(self) -> u64 {
         u64::from(self.slot.number()) << FRAGMENT_BITS | u64::from(self.fragment)
     }
 
-    /// The place of a number; `None` when it is none.
+    /// Decodes a cursor. Returns `None` if it is invalid.
     #[must_use]
     pub fn of_cursor(cursor: u64) -> Option<Self> {
         let slot = u16::try_from(cursor >> FRAGMENT_BITS).ok()?;
@@ -68,9 +69,11 @@ impl Place {
     }
 }
 
-/// Visits the entries of `namespace` that this member answers for from `from` on, in order, until `count_max` have been visited or `is_enough`;
-/// where to go on, `None` after the last. Entries of equal hash are visited together. One shard's lock is held at a
-/// time, for a slot's part of the walk.
+/// Visits the entries of `namespace` that this member serves, in scan order, starting at `from`.
+///
+/// Stops after `count_max` entries or when `visit` returns true. Entries with the same hash
+/// fragment are always visited together. Returns the position to resume from, or `None` at the end.
+/// Holds one shard lock at a time, and only while it scans one slot.
 pub fn walk<C: ShardLocks>(
     access: &mut Access<'_, C>,
     namespace: NamespaceId,
@@ -82,7 +85,7 @@ pub fn walk<C: ShardLocks>(
     let mut count = 0;
     let mut is_enough = false;
     let mut fragment = from.fragment;
-    // The slots to come, the last one first, once that is known.
+    // The remaining non-empty slots in reverse order, once they have been listed.
     let mut used: Option<Vec<Slot>> = None;
     let mut empty = 0;
     let mut next = Some(from.slot);
@@ -94,7 +97,7 @@ pub fn walk<C: ShardLocks>(
         let rest = access.visit(slot, |cell| {
             let (clock, mut next) = (cell.clock(slot, now), Some(fragment));
             while let Some(at) = next.filter(|_| !is_enough && count < count_max) {
-                // One group of equal fragments at a time, so that the count is kept.
+                // Scan one hash fragment at a time so as not to overshoot `count_max`.
                 next = cell.shard().scan(namespace, slot, at, 1, clock, |entry| {
                     count += 1;
                     is_enough |= visit(entry);
@@ -108,7 +111,7 @@ pub fn walk<C: ShardLocks>(
         }
         fragment = 0;
         empty += u64::from(count == before);
-        // Of a member's own slots each has to be asked.
+        // A slot walk must check each of the member's slots, so it cannot skip empty ones.
         if empty == EMPTY_MAX && used.is_none() && !access.is_touring() {
             access.visited(EMPTY_MAX);
             used = Some(access.used_behind(namespace, slot));
@@ -167,19 +170,20 @@ pub(super) fn scan<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// A `KEYS` that goes on with the next turn of its connection, so that others have theirs.
+/// The progress of a `KEYS` command that has yielded to other connections and resumes in the next
+/// batch.
 #[derive(Debug)]
 pub(crate) struct Listing {
-    /// The index of the map that it began with: by another one it may have to be done by others.
+    /// The map index when the command started. Under another map, other nodes may have to run it.
     map_idx: u64,
     next: Place,
-    /// The keys that it has, as they will be answered.
+    /// The keys found so far, encoded as RESP.
     found: Vec<u8>,
     count: usize,
 }
 
 impl Listing {
-    /// The bytes that its connection keeps for it.
+    /// Returns the number of bytes that the connection buffers for this command.
     pub(crate) fn held_len(&self) -> usize {
         self.found.len()
     }
@@ -189,7 +193,7 @@ impl Listing {
 pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let pattern = Pattern::new(call.args.get(1))?;
     let namespace = call.session.namespace;
-    // Others are to see a transaction at once, and what is asked by a node has no turns.
+    // Transactions must be atomic, and requests from a peer cannot yield.
     let access = &call.access;
     let is_whole = access.is_holding() || access.is_touring() || call.session.record.is_of_node();
     let map_idx = call.node.newest.idx();
@@ -198,7 +202,7 @@ pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let new = Listing { map_idx, next: Place::START, found: Vec::new(), count: 0 };
     let Listing { next: from, mut found, mut count, .. } = begun.map_or(new, |begun| *begun);
     let count_max = if is_whole { u64::MAX } else { KEYS_STEP };
-    // What it had before is accounted for already.
+    // The keys from earlier steps are already charged to the buffer budget.
     let (before, mut len) = (found.len(), 0);
     let mut encoder = ringhold_wire::resp::encode::Encoder::new(&mut found, call.session.protocol);
     let (mut is_too_long, mut has_room) = (false, true);
@@ -228,7 +232,7 @@ pub(super) fn keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// `RANDOMKEY`: the first key from a place on that the time chooses.
+/// `RANDOMKEY`: returns the first key at or after a pseudo-random slot, seeded by the current time.
 pub(super) fn randomkey<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut prng = ringhold_types::prng::Prng::new(call.now.unix_micros);
     let chosen = u16::try_from(prng.below(u64::from(SLOTS))).unwrap_or(0);
@@ -249,7 +253,7 @@ pub(super) fn randomkey<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// `DBSIZE`: expired entries that have not been reclaimed yet are counted, as in Redis.
+/// `DBSIZE`: as in Redis, includes expired entries that have not been reclaimed yet.
 pub(super) fn dbsize<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let namespace = call.session.namespace;
     let count = if call.access.is_touring() {
@@ -263,14 +267,16 @@ pub(super) fn dbsize<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// The entries of a namespace that this member answers for, expired ones that have not been reclaimed yet included.
+/// Counts the entries of a namespace that this member serves, including expired entries that have
+/// not been reclaimed yet.
 pub fn entries<C: ShardLocks>(access: &Access<'_, C>, namespace: NamespaceId) -> u64 {
     let mut count = 0;
     access.read_each(|cell| count += cell.entries(namespace));
     count
 }
 
-/// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL` for the sixteen databases; other namespaces are not theirs to clear. The memory is always reclaimed later.
+/// `FLUSHDB [ASYNC | SYNC]`, and `FLUSHALL`, which clears the 16 databases but no other namespace.
+/// Memory is always reclaimed asynchronously.
 pub(super) fn flush<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let NamespaceId(own) = call.session.namespace;
     let is_all = call.args.is(0, "flushall");

@@ -1,5 +1,7 @@
-//! `CLUSTER SLOT-STATS`, as in Redis 8.2, and what the nodes tell each other of their load: `CLUSTER SLOT-LOAD` and `HOT-KEYS` for
-//! the control plane, `LOAD-REPORT` for the balancer. Clients cannot send those three.
+//! `CLUSTER SLOT-STATS`, as in Redis 8.2, and the internal subcommands that report load.
+//!
+//! `CLUSTER SLOT-LOAD` and `CLUSTER HOT-KEYS` serve the control plane, and `CLUSTER LOAD-REPORT`
+//! serves the balancer. Clients cannot send these three.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -19,14 +21,14 @@ use crate::shard::ShardState;
 use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 
-/// Slots whose cost is put into a report between two pauses: some hundredths of a millisecond.
+/// Number of slot costs added to a report between two pauses (some tens of microseconds of work).
 const COSTS_AT_A_TIME: usize = 512;
 
 const BAD_ORDER: Failure = Failure::text("ERR unrecognized sort metric for ORDERBY.");
 const BAD_LIMIT: Failure =
     Failure::text("ERR Limit has to lie in between 1 and 16384 (maximum number of slots).");
 
-/// What a slot has and does.
+/// The size and load of one slot.
 #[derive(Clone, Copy, Debug, Default)]
 struct Row {
     is_ours: bool,
@@ -35,7 +37,8 @@ struct Row {
     load: Option<SlotLoad>,
 }
 
-/// By slot; `None`: requests without a key. Those that this node answers for, and those that it was asked for.
+/// Returns the usage of every slot that this node serves or has received requests for. The map key
+/// `None` stands for requests without a key.
 fn rows<C: ShardLocks>(
     access: &Access<'_, C>,
     (node, now): (&NodeState, Now),
@@ -60,7 +63,8 @@ fn rows<C: ShardLocks>(
     rows
 }
 
-/// `CLUSTER SLOT-LOAD count`: [`load_text`] in a list, so that those of all nodes make one.
+/// `CLUSTER SLOT-LOAD count`: returns [`load_text`] in an array, so that the replies of all nodes
+/// can be concatenated.
 pub(super) fn slot_load<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     let text = load_text(call.access, (call.node, call.now), count);
@@ -70,9 +74,11 @@ pub(super) fn slot_load<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// What a node tells of its load: a line with its name, and one each with a slot, its entries and their bytes, and the rates of [`Measure`]
-/// over each of [`WINDOWS`]. The first of these has the sums of all slots; the others are the `count` slots that take most processor time of those that the
-/// node has.
+/// Formats this node's load as text.
+///
+/// The first line is the node name. Each further line has a slot, its entry count, its size in
+/// bytes, and the rate of every [`Measure`] over each of [`WINDOWS`]. The first such line has the
+/// totals over all slots. The rest are this node's `count` slots with the most CPU time.
 pub fn load_text<C: ShardLocks>(
     access: &Access<'_, C>,
     (node, now): (&NodeState, Now),
@@ -115,7 +121,9 @@ fn line(
     text.push('\n');
 }
 
-/// What this node tells of its load to who decides where slots go. `pause` is called again and again while no lock is held: there are thousands of slots.
+/// Builds this node's load report for the balancer.
+///
+/// The report covers thousands of slots, so `pause` is called periodically, with no lock held.
 pub fn load_report<C: ShardLocks>(
     access: &Access<'_, C>,
     (node, now): (&NodeState, Now),
@@ -158,7 +166,7 @@ pub fn load_report<C: ShardLocks>(
 
 fn cost_of(rates: &Amounts) -> Cost {
     let rate = |measure: Measure| rates[measure as usize];
-    // What is fewer than one a second counts, too.
+    // Keep the fractional part, because rates below one per second matter too.
     let parts = |rate: f64| Duration::try_from_secs_f64(rate).unwrap_or_default();
     let whole = |nanos: u128| u64::try_from(nanos).unwrap_or(u64::MAX);
     Cost {
@@ -168,7 +176,8 @@ fn cost_of(rates: &Amounts) -> Cost {
     }
 }
 
-/// `CLUSTER LOAD-REPORT`: which member this is and [`load_report`], as nodes write it to each other, in a list.
+/// `CLUSTER LOAD-REPORT`: returns this member's ID and its [`load_report`] in the peer encoding,
+/// wrapped in an array.
 pub(super) fn report<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     let me = call.node.newest.get().map(|view| view.me).unwrap_or_default();
     let mut bytes = me.to_bytes();
@@ -178,8 +187,10 @@ pub(super) fn report<C: ShardLocks>(call: &mut Call<'_, '_, C>) {
     reply.bulk(&bytes);
 }
 
-/// `CLUSTER HOT-KEYS count`: the keys that are asked for most, and those with most bytes, a list for each: the node, `requests` or `bytes`, the
-/// namespace, the key, how many a second, and by how much that may be too low.
+/// `CLUSTER HOT-KEYS count`: returns the top keys by request rate and by byte rate.
+///
+/// Each key is an array of the node name, `requests` or `bytes`, the namespace, the key, the rate
+/// per second, and the maximum amount by which the rate is underestimated.
 pub(super) fn hot_keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let count = usize::try_from(call.integer(2)?).unwrap_or(0);
     let hot = call.node.load.hot_keys(call.now.instant, count);
@@ -205,15 +216,16 @@ pub(super) fn hot_keys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// Something that was measured, as a whole number.
+/// Rounds a measurement to an integer.
 pub(super) fn whole(amount: f64) -> i64 {
     format!("{amount:.0}").parse().unwrap_or(i64::MAX)
 }
 
-/// What `CLUSTER SLOT-STATS` tells of a slot, in its order.
+/// The per-slot fields of `CLUSTER SLOT-STATS`, in reply order.
 const FIELDS: [&str; 4] = ["key-count", "cpu-usec", "network-bytes-in", "network-bytes-out"];
 
-/// `CLUSTER SLOT-STATS SLOTSRANGE first last`, or `ORDERBY metric [LIMIT count] [ASC|DESC]`, of the slots that this node has.
+/// `CLUSTER SLOT-STATS SLOTSRANGE first last`, or `ORDERBY metric [LIMIT count] [ASC|DESC]`. Covers
+/// the slots that this node serves.
 pub(super) fn slot_stats<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let told = |row: Row| -> [i64; FIELDS.len()] {
         let total = |measure: Measure| row.load.map_or(0.0, |load| load.total[measure as usize]);

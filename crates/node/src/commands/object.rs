@@ -1,4 +1,4 @@
-//! `OBJECT` and `MEMORY`: how one entry is kept.
+//! `OBJECT` and `MEMORY`: report how an entry is stored.
 
 use ringhold_store::entry::{EntryRef, Lookup, ValueRef};
 use ringhold_wire::resp::table::CommandId;
@@ -8,9 +8,9 @@ use crate::error::Failure;
 use crate::number;
 use crate::shard::access::ShardLocks;
 
-/// The longest string that Redis keeps in one piece with its header, in bytes.
+/// Maximum length of a string that Redis stores with the `embstr` encoding, in bytes.
 const EMBEDDED_LEN_MAX: usize = 44;
-/// Redis's answer where its policy counts uses, as ours does.
+/// The error that Redis returns under an LFU policy. Ringhold's eviction is also frequency-based.
 const NO_IDLE_TIME: Failure = Failure::text(
     "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between policies \
      at runtime LRU and LFU data will take some time to adjust.",
@@ -42,7 +42,7 @@ pub(super) fn memory<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         return Ok(());
     }
     for idx in (3..call.args.len()).step_by(2) {
-        // A value is one piece: there is nothing to take samples of.
+        // A value has no elements to sample, so `SAMPLES` is only validated.
         let is_count = call.args.is(idx, "samples") && idx + 1 < call.args.len();
         if !is_count || call.integer(idx + 1)? < 0 {
             return Err(Failure::SYNTAX);
@@ -52,7 +52,7 @@ pub(super) fn memory<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// What `look` sees of the entry of argument 2, which is no use of it.
+/// Applies `look` to the entry of argument 2 without counting an access.
 fn look<C: ShardLocks, R>(
     call: &Call<'_, '_, C>,
     look: impl FnOnce(&EntryRef<'_>) -> R,
@@ -71,7 +71,7 @@ fn integer<C: ShardLocks>(call: &mut Call<'_, '_, C>, of: impl FnOnce(&EntryRef<
     }
 }
 
-/// How Redis would keep a string that was set to this value.
+/// Returns the encoding that Redis would use for this string.
 fn encoding(entry: &EntryRef<'_>) -> &'static str {
     match entry.value() {
         ValueRef::Bytes(bytes) if number::parse_i64(bytes).is_some() => "int",

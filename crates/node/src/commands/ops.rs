@@ -1,4 +1,4 @@
-//! Writes of one entry under a condition on its version, for both protocols: what a request of HTTP does to a key, and a command that knows versions does.
+//! Conditional writes of a single entry, shared by the HTTP handlers and the RESP commands.
 
 use ringhold_store::entry::{Decision, EntryRef, KIND_BYTES, Outcome, Put, Value, ValueRef};
 use ringhold_types::entry::{ContentType, Deadlines, Version};
@@ -11,13 +11,13 @@ use crate::number;
 use crate::shard::access::{Access, ShardLocks};
 use crate::shard::content_types::OwnContentType;
 
-/// How long an entry lives that is written.
+/// The TTL options of a write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Terms {
     pub(super) lifetime: Lifetime,
-    /// How long it can be read as stale after that.
+    /// How long the entry can be served stale after its TTL ends.
     pub(super) stale_for: Option<Duration>,
-    /// The time to live that its namespace gives when nothing else does.
+    /// The namespace's default TTL, used if the write specifies none.
     pub(super) default_ttl: Option<Duration>,
 }
 
@@ -27,7 +27,7 @@ impl Terms {
         Self { lifetime, stale_for: None, default_ttl }
     }
 
-    /// The deadlines after a write when the clock of the key's slot says `clock`.
+    /// Returns the entry's deadlines after a write at slot time `clock`.
     pub(super) fn deadlines(&self, old: Option<&EntryRef<'_>>, clock: UnixTime) -> Deadlines {
         let deadlines = self.lifetime.deadlines(old, (clock, self.default_ttl));
         match (deadlines.hard, self.stale_for) {
@@ -40,34 +40,35 @@ impl Terms {
     }
 }
 
-/// A value to be stored.
+/// A value to store, with its metadata.
 #[derive(Debug)]
 pub(super) struct New<'a> {
     pub(super) bytes: &'a [u8],
-    /// What was received into the store's pages instead.
+    /// The value, if it was streamed into the store's pages. It then replaces `bytes`.
     pub(super) large: Option<&'a mut LargeArg>,
     pub(super) content_type: ContentType<'a>,
     pub(super) terms: Terms,
-    /// The lease under which it was made: it is stored only while that lasts.
+    /// The fill lease under which the value was computed. The write succeeds only while the lease
+    /// is valid.
     pub(super) lease: Option<u64>,
 }
 
-/// Why a value was not stored.
+/// The reason why a value was not stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotStored {
-    /// The condition does not hold for the entry that is there, which has this version.
+    /// The condition does not hold. Contains the version of the current entry, if any.
     Condition(Option<Version>),
-    /// Its lease has ended.
+    /// The fill lease is no longer valid.
     LeaseLost,
-    /// It is to be readable as stale after a time to live, and has none.
+    /// The write has a stale period but no TTL.
     Endless,
 }
 
-/// A value that was stored.
+/// The result of a successful write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Stored {
     pub(super) version: Version,
-    /// Whether there was no entry before.
+    /// Whether the write created the key.
     pub(super) is_created: bool,
 }
 
@@ -121,11 +122,11 @@ pub(super) fn put<C: ShardLocks>(
     })
 }
 
-/// What a deletion found.
+/// The result of a conditional delete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) version: Option<Version>,
-    /// Whether the condition held, and nothing is left.
+    /// Whether the condition held, so that the key no longer exists.
     pub(super) is_deleted: bool,
 }
 
@@ -148,23 +149,23 @@ pub(super) fn delete<C: ShardLocks>(
     Ok(found)
 }
 
-/// What is added to a number.
+/// An increment of an integer value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Addition {
     pub(super) by: i64,
-    /// What a number begins with that is not there; `None`: it would leave 64 bits.
+    /// The value to store if the key is missing. `None` if that value would overflow 64 bits.
     pub(super) first: Option<i64>,
     pub(super) terms: Terms,
-    /// Whether a number that is there keeps its time to live.
+    /// Whether an existing counter keeps its TTL.
     pub(super) is_end_kept: bool,
 }
 
-/// Why nothing was added.
+/// The reason why an increment was not applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NotAdded {
     NotInteger,
     Overflow,
-    /// The condition does not hold for the entry that is there, which has this version.
+    /// The condition does not hold. Contains the version of the current entry, if any.
     Condition(Option<Version>),
 }
 

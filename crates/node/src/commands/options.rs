@@ -1,4 +1,4 @@
-//! Options that several commands share: times to live, and conditions of a write.
+//! Parsing of the TTL options that several commands share.
 
 use ringhold_store::entry::EntryRef;
 use ringhold_types::entry::Deadlines;
@@ -8,27 +8,27 @@ use super::Call;
 use crate::error::Failure;
 use crate::shard::access::ShardLocks;
 
-/// The latest time that an entry can end at, in milliseconds since 1970: in November 2059, since the store keeps
-/// deadlines in 40 bits from 2025 on. What a client sets beyond it ends then.
+/// The latest possible deadline, in Unix milliseconds (November 2059). The store keeps deadlines in
+/// 40 bits, counted from 2025. Later deadlines are clamped to this one.
 pub(super) const DEADLINE_MAX_MILLIS: u64 = 1_735_689_600_000 + (1 << 40) - 2;
 
-/// What becomes of a key's time to live.
+/// How a write sets a key's TTL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lifetime {
-    /// It gets the default of its namespace.
+    /// Use the namespace's default TTL.
     Default,
-    /// It stays as it is; a new key gets the default.
+    /// Keep the current TTL. A new key gets the default.
     Keep,
-    /// It ends.
+    /// Remove the TTL.
     Never,
-    /// It ends after this, by the clock of the key's slot.
+    /// Expire after this duration, measured on the clock of the key's slot.
     For(Duration),
-    /// It ends at this time.
+    /// Expire at this time.
     Until(UnixTime),
 }
 
 impl Lifetime {
-    /// The end that it names, when the clock of the key's slot says `clock`.
+    /// Returns the explicit deadline, if any, for a write at slot time `clock`.
     pub(super) fn end(self, clock: UnixTime) -> Option<UnixTime> {
         match self {
             Self::For(ttl) => Some(UnixTime(clock.after(ttl).as_millis().min(DEADLINE_MAX_MILLIS))),
@@ -37,8 +37,8 @@ impl Lifetime {
         }
     }
 
-    /// The deadlines of an entry after a write when the clock of its slot says `clock`; `default_ttl` is that of its
-    /// namespace.
+    /// Returns an entry's deadlines after a write at slot time `clock`. `default_ttl` is the
+    /// namespace's default.
     pub(super) fn deadlines(
         self,
         old: Option<&EntryRef<'_>>,
@@ -54,7 +54,7 @@ impl Lifetime {
     }
 }
 
-/// The unit of a time in a command.
+/// The unit of a time argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Unit {
     Seconds,
@@ -62,7 +62,7 @@ pub(super) enum Unit {
 }
 
 impl Unit {
-    /// The number in milliseconds; `None` beyond 64 bits.
+    /// Converts `number` to milliseconds. Returns `None` on overflow.
     pub(super) fn millis(self, number: i64) -> Option<i64> {
         number.checked_mul(match self {
             Self::Seconds => 1000,
@@ -71,25 +71,27 @@ impl Unit {
     }
 }
 
-/// What a time in a command counts from.
+/// The origin of a time argument.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Base {
     Now,
-    /// 1970.
+    /// The Unix epoch.
     Epoch,
 }
 
-/// A time among the words of a command. Its number is looked at when all words are known to be right, as in Redis.
+/// A TTL option of a command. As in Redis, its number is parsed only after all options have passed
+/// the syntax check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ExpiryOption {
-    /// Which argument the number is.
+    /// Index of the argument that holds the number.
     pub idx: usize,
     pub unit: Unit,
     pub base: Base,
 }
 
 impl<C: ShardLocks> Call<'_, '_, C> {
-    /// What a positive time to live, or a time since 1970, makes of a key; `command` is named in the error.
+    /// Parses the number of a TTL option, which must be positive. `command` is the name used in the
+    /// error.
     pub(super) fn lifetime(
         &self,
         ExpiryOption { idx, unit, base }: ExpiryOption,
@@ -111,11 +113,12 @@ impl<C: ShardLocks> Call<'_, '_, C> {
         })
     }
 
-    /// The time that the option at `idx` gives, if it is one of `EX PX EXAT PXAT`, which take the next argument.
+    /// Parses the `EX`, `PX`, `EXAT` or `PXAT` option at `idx`, whose number is the next argument.
     ///
     /// # Errors
     ///
-    /// [`Failure::SYNTAX`] when it is none, or another one than that of `before`: the same may be repeated.
+    /// [`Failure::SYNTAX`] if the argument is none of these or differs from the earlier option
+    /// `before`. Repeating the same option is allowed.
     pub(super) fn time(
         &self,
         idx: usize,

@@ -1,8 +1,8 @@
-//! The string commands that read, append and overwrite parts of values.
+//! String commands that read, append to and overwrite parts of values.
 //!
-//! A value that becomes long is written into pages piece by piece; it is never put together in one buffer. What is added to
-//! one may have been received into pages itself ([`incoming`](crate::session::large_value)): then these become the new value's, and the
-//! rest of it is written around what they hold.
+//! A large result is written into pages piece by piece and never assembled in one buffer. If the
+//! new data was itself [streamed into pages](crate::session::large_value), those pages become the
+//! new value, and the rest is written around the data in them.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ use crate::shard::access::{Access, ShardLocks, with_room};
 use crate::shard::content_types::OwnContentType;
 use crate::shard::{Key, ShardState};
 
-/// Up to this length, in bytes, a new value is put together in a buffer.
+/// Maximum length of a new value that is assembled in a buffer, in bytes.
 const BUFFERED_LEN_MAX: usize = 16 * 1024;
 
 /// `STRLEN key`
@@ -34,7 +34,7 @@ pub(super) fn strlen<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// `GETRANGE key start end`: both ends belong to it, negative ones count from the end.
+/// `GETRANGE key start end`: both offsets are inclusive, and negative offsets count from the end.
 pub(super) fn getrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let (target, protocol) = (call.target(1, ValueType::String), call.session.protocol);
     let (start, end) = (call.integer(2)?, call.integer(3)?);
@@ -56,7 +56,7 @@ pub(super) fn getrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// The bytes from `start` to `end` of `len` ones, as Redis understands them.
+/// Resolves `start` and `end` against a value of `len` bytes, as Redis does.
 fn range(len: usize, start: i64, end: i64) -> std::ops::Range<usize> {
     let signed = i64::try_from(len).unwrap_or(i64::MAX);
     if start < 0 && end < 0 && start > end {
@@ -105,23 +105,23 @@ pub(super) fn setrange<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 
 const TOO_LONG: Failure = Failure::text("ERR string exceeds maximum allowed size (--max-value)");
 
-/// A piece of a new value.
+/// A segment of a new value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Part<'a> {
-    /// Bytes of the old value, from here to there.
+    /// A half-open byte range of the old value.
     Old(usize, usize),
     New(&'a [u8]),
-    /// What was received into pages, of this length.
+    /// Data of this length that was streamed into pages.
     Received(usize),
     Zeros(usize),
 }
 
 impl<'a> Part<'a> {
-    /// What a client sent: `bytes`, or what was received into pages instead.
+    /// Returns the segment that the client sent: `large` if it was streamed, otherwise `bytes`.
     ///
     /// # Errors
     ///
-    /// [`UpdateError`]: there was no room for it.
+    /// [`UpdateError`] if the pages for the streamed data could not be allocated.
     pub(super) fn sent(bytes: &'a [u8], large: Option<&LargeArg>) -> Result<Self, UpdateError> {
         match large {
             Some(LargeArg { refusal: Some(error), .. }) => Err(*error),
@@ -139,7 +139,7 @@ impl<'a> Part<'a> {
     }
 }
 
-/// What argument `idx` adds to a value.
+/// Returns argument `idx` as a segment of the new value.
 fn added<'a, C: ShardLocks>(call: &Call<'a, '_, C>, idx: usize) -> Result<Part<'a>, Failure> {
     Part::sent(call.args.get(idx), call.large.first()).map_err(|error| failure_of(error.into()))
 }
@@ -152,7 +152,7 @@ fn failure_of(error: EntryError) -> Failure {
     }
 }
 
-/// A copy of, or a hold on, the value that is being replaced.
+/// The value being replaced: a copy if it is small, a shared reference if it is large.
 enum Old {
     Bytes(Vec<u8>),
     Large(Arc<Large>),
@@ -166,7 +166,7 @@ impl Old {
         }
     }
 
-    /// Hands out the bytes from `from` to `to` in pieces.
+    /// Passes the bytes in `from..to` to `take`, one chunk at a time.
     fn pieces(&self, from: usize, to: usize, mut take: impl FnMut(&[u8])) {
         match self {
             Self::Bytes(bytes) => take(&bytes[from..to]),
@@ -183,8 +183,8 @@ impl Old {
     }
 }
 
-/// Replaces the value of argument 1 by parts, which `parts` names for the length of the old one; its time to live
-/// stays. The new length.
+/// Replaces the value of argument 1 with the segments that `parts` returns for the old length.
+/// Keeps the TTL and returns the new length.
 fn compose<'p, C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     parts: impl Fn(usize) -> Vec<Part<'p>>,
@@ -202,12 +202,15 @@ fn compose<'p, C: ShardLocks>(
     Ok(new_len)
 }
 
-/// Replaces the value of `key` by the parts that `parts` names for the length and the version of the old one; none:
-/// nothing is done. Its time to live stays, a new one has `default_ttl`. One of the parts is `received`, if there is that.
+/// Replaces the value of `key` with the segments that `parts` returns for the old length and
+/// version. Does nothing if `parts` returns `None`.
+///
+/// An existing key keeps its TTL, and a new key gets `default_ttl`. If `received` holds streamed
+/// data, one of the segments must refer to it.
 ///
 /// # Errors
 ///
-/// [`EntryError`]; what was there stays.
+/// [`EntryError`] if the value does not fit or the key holds another type. The old value is kept.
 pub(super) fn rewrite<'p, C: ShardLocks>(
     access: &mut Access<'_, C>,
     key: Key<'_>,
@@ -254,7 +257,7 @@ pub(super) fn rewrite<'p, C: ShardLocks>(
                 cell.grow_large(key.namespace, writer, (len, Coming::Whole), now)?;
                 write_around(writer, &old, &parts);
             }
-            // What it replaces need not be held while its place is found.
+            // Release the old value before allocating memory for the new entry.
             drop(old);
             with_room(cells, cell, now, |cell| {
                 cell.update(key, now, |_| put_as(Value::Large(writer), kept.0, kept.1))
@@ -285,7 +288,7 @@ fn write_parts(
     cell.update(key, now, |_| put_as(Value::Large(&mut writer), deadlines, content_type))
 }
 
-/// Writes what belongs before and behind the part that `writer` has received.
+/// Writes the segments that come before and after the streamed data in `writer`.
 fn write_around(writer: &mut LargeWriter, old: &Old, parts: &[Part<'_>]) {
     let is_received = |part: &Part<'_>| matches!(part, Part::Received(_));
     let at = parts.iter().position(is_received).expect("what was received is a part");

@@ -1,4 +1,4 @@
-//! Commands about the server that need no more than a line.
+//! Small server commands: `TIME`, `ROLE` and `WAIT`.
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
 use std::sync::atomic::Ordering;
@@ -11,7 +11,7 @@ use crate::number;
 use crate::session::resp::Wait;
 use crate::shard::access::ShardLocks;
 
-/// `TIME`: seconds since 1970, and microseconds of the present one.
+/// `TIME`: returns the Unix time as seconds and microseconds.
 pub(super) fn time<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let micros = call.now.unix_micros;
     let mut reply = call.reply();
@@ -21,7 +21,7 @@ pub(super) fn time<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// `ROLE`: any node takes writes of any key, so each is a primary to its clients.
+/// `ROLE`: always reports `master`, because every node accepts writes for every key.
 pub(super) fn role<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let mut reply = call.reply();
     reply.array(3);
@@ -31,9 +31,11 @@ pub(super) fn role<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// `WAIT replicas timeout`: a write is acknowledged when every in-sync copy has it, so that nothing is to be waited for if
-/// there are so many; who asks for more waits for as long as it said, for ever with 0. Not in a transaction, whose shards are
-/// held.
+/// `WAIT replicas timeout`
+///
+/// A write is acknowledged only once every in-sync replica has it, so this replies at once if there
+/// are enough backups. Otherwise it blocks for `timeout` milliseconds, or indefinitely for 0. It
+/// never blocks inside a transaction, which holds shard locks.
 pub(super) fn wait<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let replicas = call.integer(1)?;
     let millis = number::parse_i64(call.args.get(2)).ok_or(Failure::BAD_TIMEOUT)?;

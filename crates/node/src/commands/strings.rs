@@ -1,4 +1,4 @@
-//! The string commands that read and write whole values.
+//! String commands that read and write whole values.
 
 use ringhold_store::entry::{Decision, EntryRef, Lookup, Value, ValueRef};
 use ringhold_store::shard::Probe;
@@ -21,17 +21,17 @@ use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 use crate::stats::{CallId, Counter, Counts};
 
-/// When SET writes.
+/// The condition under which `SET` writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Condition {
     Always,
     IfAbsent,
     IfPresent,
-    /// If the value equals this argument.
+    /// The current value equals the argument at this index.
     IfEqual(usize),
 }
 
-/// What SET and its relatives ask for.
+/// The options of `SET` and its variants.
 #[derive(Clone, Copy, Debug)]
 struct SetOptions {
     condition: Condition,
@@ -122,7 +122,8 @@ pub(super) fn read_as<C: ShardLocks>(
     Ok(())
 }
 
-/// `SET key value`, nothing else, of a client in no transaction; the cell is the key's.
+/// Executes `SET key value` on the fast path: no options and no open transaction. `cell` must be
+/// the key's shard.
 #[inline]
 pub(crate) fn set_plain<C: ShardLocks>(
     key: Key<'_>,
@@ -169,7 +170,7 @@ pub(super) fn mget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         if read(call, key).is_err() {
             call.reply().null();
         }
-        // The last value is not counted yet: one may be longer than the limit.
+        // Check before counting this value, so that a single value may exceed the limit.
         call.check_reply_with(start, copied_len)?;
         copied_len += call.copied_len(inserts);
     }
@@ -198,7 +199,7 @@ fn set_options<C: ShardLocks>(call: &Call<'_, '_, C>) -> Result<SetOptions, Fail
     let mut idx = 3;
     while idx < call.args.len() {
         let word = call.args.get(idx).to_ascii_lowercase();
-        // A word may be repeated, but for those that take another.
+        // `NX` and `XX` may be repeated, but `IFEQ` may not, and they exclude each other.
         let is_free = |wanted| [Condition::Always, wanted].contains(&options.condition);
         match word.as_slice() {
             b"nx" if is_free(Condition::IfAbsent) => options.condition = Condition::IfAbsent,
@@ -254,8 +255,8 @@ pub(super) fn getset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// Writes argument `value_idx` to the key that is argument 1, if the condition holds; whether it did. Appends the
-/// old value when it is wanted.
+/// Writes argument `value_idx` to the key in argument 1 if the condition holds, and returns whether
+/// it did. Appends the old value to the reply if requested.
 fn store<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     value_idx: usize,
@@ -297,7 +298,7 @@ fn store<C: ShardLocks>(
     Ok(stored.is_ok())
 }
 
-/// Fails when there was no room for an argument that came as a large value.
+/// Fails if the pages for a streamed argument could not be allocated.
 fn check_received<C: ShardLocks>(call: &Call<'_, '_, C>) -> Done {
     call.large.iter().find_map(|large| large.refusal).map_or(Ok(()), |error| Err(error.into()))
 }
@@ -310,7 +311,7 @@ fn new_value<'a>(args: Args<'a>, large: &'a mut [LargeArg], idx: usize, terms: T
     New { bytes: args.get(idx), large, content_type: ContentType::NONE, terms, lease: None }
 }
 
-/// Whether a stored value has these bytes.
+/// Returns whether a stored value equals `bytes`.
 fn equals(value: ValueRef<'_>, bytes: &[u8]) -> bool {
     match value {
         ValueRef::Bytes(stored) => stored == bytes,
@@ -326,7 +327,7 @@ fn equals(value: ValueRef<'_>, bytes: &[u8]) -> bool {
     }
 }
 
-/// `MSET key value [key value …]`: seen by others at once.
+/// `MSET key value [key value …]`: other clients see all writes at once.
 pub(super) fn mset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     check_pairs(call, "mset")?;
     check_received(call)?;
@@ -358,7 +359,8 @@ fn check_pairs<C: ShardLocks>(call: &Call<'_, '_, C>, name: &str) -> Done {
     Ok(())
 }
 
-/// Writes all pairs. One that finds no room ends it: what was written until then stays, and the answer says so.
+/// Writes all key-value pairs. If one fails, the earlier writes remain and the error reports how
+/// many succeeded.
 fn put_pairs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let default_ttl = call.node.namespaces.default_ttl(call.session.namespace);
     let terms = Terms::of(Lifetime::Default, default_ttl);
@@ -398,7 +400,7 @@ pub(super) fn getex<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         }
     }
     let lifetime = time.map_or(Ok(Lifetime::Never), |time| call.lifetime(time, "getex"));
-    // As in Redis, the number does not matter when there is no key.
+    // As in Redis, an invalid number is not an error if the key does not exist.
     let mut done = Ok(());
     take(call, |entry, clock| {
         let end = match &lifetime {
@@ -422,7 +424,8 @@ pub(super) fn getdel<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     take(call, |_, _| Decision::Delete)
 }
 
-/// Answers the value of argument 1 and does with the entry what `decide` says, given the clock of its slot.
+/// Replies with the value of argument 1, then applies the decision that `decide` makes from the
+/// entry and its slot's clock.
 fn take<C: ShardLocks>(
     call: &mut Call<'_, '_, C>,
     mut decide: impl FnMut(&EntryRef<'_>, UnixTime) -> Decision<'static>,

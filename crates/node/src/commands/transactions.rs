@@ -1,5 +1,5 @@
-//! Transactions: `MULTI` queues commands, `EXEC` executes them while all their shards are held, and only if no watched
-//! key was changed.
+//! Transactions. `MULTI` queues commands. `EXEC` locks all their shards and executes them if no
+//! watched key has changed.
 #![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
 
 use ringhold_types::time::Now;
@@ -25,7 +25,7 @@ pub(super) fn multi<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// Keeps a command for `EXEC`.
+/// Queues a command for `EXEC`.
 pub(super) fn queue<C: ShardLocks>(id: CommandId, call: &mut Call<'_, '_, C>) -> Done {
     let args = call.args;
     call.check_kept(call.session.queue.as_ref().map_or(0, |queue| queue.held_len()))?;
@@ -63,7 +63,7 @@ pub(super) fn watch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         if call.session.watched.len() >= WATCHED_MAX {
             return Err(Failure::TOO_MANY_WATCHED);
         }
-        // What is watched by then stays so: the command goes on with the next key.
+        // If the command is deferred here, earlier keys stay watched and the retry skips them.
         call.check_kept(call.session.watched_len)?;
         let token = call.access.write(key.at.slot, |cell, _| {
             cell.reap(key, now);
@@ -87,7 +87,7 @@ pub(super) fn unwatch<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// Ends the watching of every key of a session; to be called before a session with watched keys is dropped.
+/// Unwatches all keys of a session. Must be called before a session with watched keys is dropped.
 pub fn forget_watched<C: ShardLocks>(session: &mut RespSession, access: &mut Access<'_, C>) {
     for ((namespace, _), watched) in std::mem::take(&mut session.watched) {
         if !watched.is_detached {
@@ -97,7 +97,8 @@ pub fn forget_watched<C: ShardLocks>(session: &mut RespSession, access: &mut Acc
     session.watched_len = 0;
 }
 
-/// Takes the watched keys from a session whose transaction is executed in rounds: its guards end the watches.
+/// Detaches the watches from a session whose transaction runs as a multi-step command. The
+/// transaction's guards end the watches.
 pub(crate) fn detach_watched<C: ShardLocks>(
     session: &mut RespSession,
     access: &mut Access<'_, C>,
@@ -130,7 +131,8 @@ pub(super) fn exec<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// Ends the transaction, if one is open, because its `EXEC` is refused for `why`; what that is answered.
+/// Discards the open transaction, if any, after `EXEC` was rejected with `why`. Returns the
+/// `EXECABORT` error to reply with.
 pub(super) fn abort<C: ShardLocks>(call: &mut Call<'_, '_, C>, Failure(why): &Failure) -> Failure {
     call.session.queue = None;
     forget_watched(call.session, call.access);
@@ -138,14 +140,15 @@ pub(super) fn abort<C: ShardLocks>(call: &mut Call<'_, '_, C>, Failure(why): &Fa
     Failure::owned(format!("EXECABORT Transaction discarded because of: {why}"))
 }
 
-/// Executes the queue while its shards are held; false, and nothing done, when a watched key was changed.
+/// Executes the queued commands, whose shards must be locked. Returns false and executes nothing if
+/// a watched key has changed.
 fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     let now = call.now;
     let mut is_changed = !internal::guards_hold(queue, call);
     for ((namespace, _), watched) in &call.session.watched {
         let key = Key { namespace: *namespace, bytes: &watched.key, at: watched.at };
         is_changed |= call.access.write(watched.at.slot, |cell, _| {
-            // An entry whose time has come since is a changed one.
+            // An entry that has expired since `WATCH` counts as changed.
             cell.reap(key, now);
             cell.is_changed(watched.at, watched.token)
         });
@@ -169,7 +172,7 @@ fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
             counts: &mut *call.counts,
             out: &mut *call.out,
         };
-        // A command whose reply is one too many has been executed all the same: a transaction is not undone.
+        // A command whose reply exceeds the limit still takes effect: there is no rollback.
         let done = run(id, &mut inner)
             .and_then(|()| check_replies(call.out.bytes.len() - start + copied_len));
         if let Err(Failure(text)) = done {
@@ -183,7 +186,7 @@ fn execute<C: ShardLocks>(queue: &Queue, call: &mut Call<'_, '_, C>) -> bool {
     true
 }
 
-/// Fails when the replies of a transaction, `len` bytes, have become too long together.
+/// Fails if `len`, the total length of a transaction's replies in bytes, exceeds the limit.
 fn check_replies(len: usize) -> Done {
     if len > REPLY_LEN_MAX { Err(Failure::text(REPLIES_TOO_LONG)) } else { Ok(()) }
 }

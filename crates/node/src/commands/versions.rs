@@ -1,7 +1,9 @@
-//! The string commands that know the versions of entries: `EX…`, with the names, words and replies of [TairString](https://github.com/tair-opensource/TairString).
+//! Versioned string commands (`EX…`), with the names, options and replies of
+//! [TairString](https://github.com/tair-opensource/TairString).
 //!
-//! Versions are the store's, the same that `ETag` tells over HTTP: they grow with every write, not by one, and none can be chosen (`ABS`, `EXSETVER`). Of our own
-//! are `WITHTTL`, `STALEFOR`, and `KEEPTTL` beside a time in `EXINCRBY`.
+//! The store assigns the versions, which are the same as the HTTP `ETag`. They increase with every
+//! write, but not necessarily by one, and clients cannot set them (`ABS`, `EXSETVER`). `WITHTTL`,
+//! `STALEFOR`, and `KEEPTTL` combined with a TTL in `EXINCRBY` are Ringhold extensions.
 
 use ringhold_store::entry::EntryRef;
 use ringhold_types::entry::{ContentType, Version};
@@ -17,14 +19,17 @@ use crate::error::Failure;
 use crate::shard::access::ShardLocks;
 use crate::shard::content_types::ABSENT;
 
-/// The version that a write names is not the entry's.
+/// The version in a write does not match the entry's version.
 const STALE_VERSION: Failure = Failure::text("ERR update version is stale");
-/// A version that is none.
+/// The argument is not a valid version.
 const NOT_VERSION: Failure = Failure::text("ERR version is not an integer or out of range");
 const ENDLESS: Failure = Failure::text("ERR STALEFOR needs a time to live to begin after");
 
-/// `EXGET key [WITHTTL]`: the value and its version; with `WITHTTL` also the milliseconds until it is over or stale, below 1 since it is stale, null if that is never. Where an entry only remembers
-/// that there is no value there is none.
+/// `EXGET key [WITHTTL]`: returns the value and its version.
+///
+/// `WITHTTL` adds the milliseconds until the entry becomes stale or expires: zero or negative if it
+/// is already stale, null if it has no TTL. A negative cache entry, which only records that a value
+/// is absent, reads as null.
 pub(super) fn exget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let is_ttl_wanted = match call.args.len() {
         2 => false,
@@ -58,12 +63,12 @@ pub(super) fn exget<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     })
 }
 
-/// When a write is done.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default)]
 struct Condition {
-    /// Whether there must be an entry, or must be none.
+    /// Whether the key must exist (`XX`) or must not exist (`NX`).
     is_there: Option<bool>,
-    /// The version that an entry must have, if there is one.
+    /// The version that the entry must have, if it exists.
     version: Option<Version>,
 }
 
@@ -74,7 +79,7 @@ impl Condition {
             && before.is_none_or(|before| self.version.is_none_or(|version| before == version))
     }
 
-    /// Answers a write that was not done since the entry had the version `before`.
+    /// Replies to a write whose precondition failed against the current version `before`.
     fn refuse<C: ShardLocks>(self, before: Option<Version>, call: &mut Call<'_, '_, C>) -> Done {
         if self.is_there.is_some_and(|is_there| before.is_some() != is_there) {
             call.reply().null();
@@ -84,7 +89,7 @@ impl Condition {
     }
 }
 
-/// The words behind the second argument of a write.
+/// The options that follow the second argument of a write.
 #[derive(Clone, Copy, Debug, Default)]
 struct Options {
     condition: Condition,
@@ -131,7 +136,8 @@ impl Options {
         Ok(options)
     }
 
-    /// How long an entry lives that is made, or one that is there and does not keep its end.
+    /// Returns the TTL options for a new entry, or for an existing entry that does not keep its
+    /// TTL.
     fn terms<C: ShardLocks>(
         &self,
         call: &Call<'_, '_, C>,
@@ -144,8 +150,10 @@ impl Options {
     }
 }
 
-/// `EXSET key value [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [STALEFOR ms] [WITHVERSION]`: null when `NX` or `XX` does not hold. A key that is not there has no version to compare: with
-/// `XX` it is not written.
+/// `EXSET key value [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] [STALEFOR ms] [WITHVERSION]`
+///
+/// Replies null if `NX` or `XX` fails. `VER` is ignored for a missing key; add `XX` to avoid
+/// creating it.
 pub(super) fn exset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let options = Options::parse(call, "exset")?;
     let Options { condition, is_end_kept, stale_for, .. } = options;
@@ -171,7 +179,8 @@ pub(super) fn exset<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// `EXCAD key version`: 1 when the key was deleted, 0 when it has another version, -1 when it is not there.
+/// `EXCAD key version`: replies 1 if the key was deleted, 0 if its version differs, and -1 if it
+/// does not exist.
 pub(super) fn excad<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let version = call.version(2)?;
     let target = call.target(1, ValueType::String);
@@ -182,8 +191,11 @@ pub(super) fn excad<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     Ok(())
 }
 
-/// `EXINCRBY key increment [DEF first] [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms] [KEEPTTL] [WITHVERSION]`: a missing counter becomes `first`, to which nothing is added, or the increment. Without `KEEPTTL` the time to live is
-/// that of this command, also when there was another; with it, that is only for a counter which begins.
+/// `EXINCRBY key increment [DEF first] [NX | XX] [VER version] [EX s | PX ms | EXAT s | PXAT ms] [KEEPTTL] [WITHVERSION]`
+///
+/// A missing counter is set to the `DEF` value without adding the increment, or to the increment if
+/// there is no `DEF`. The command's TTL replaces any existing TTL. With `KEEPTTL`, it applies only
+/// to a new counter.
 pub(super) fn exincrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let by = call.integer(2)?;
     let options = Options::parse(call, "exincrby")?;
@@ -213,14 +225,14 @@ pub(super) fn exincrby<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 }
 
 impl<C: ShardLocks> Call<'_, '_, C> {
-    /// Argument `idx` as a version.
+    /// Parses argument `idx` as a version.
     fn version(&self, idx: usize) -> Result<Version, Failure> {
         let version = self.integer(idx).ok().and_then(|version| u64::try_from(version).ok());
         version.map(Version).filter(|version| *version <= Version::MAX).ok_or(NOT_VERSION)
     }
 }
 
-/// Versions and times have fewer than 63 bits.
+/// Converts a version or a time to a RESP integer. Both fit in 63 bits.
 fn signed(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -1,4 +1,5 @@
-//! Commands and their exact replies, at a fixed time: those of Redis 7.2, but for what docs/compatibility.md says.
+//! Tests of exact command replies at a fixed time. The replies match Redis 7.2, except as listed in
+//! docs/compatibility.md.
 
 use std::sync::Arc;
 
@@ -12,11 +13,11 @@ use super::World;
 use crate::commands::keyspace::KEYS_STEP;
 use crate::shard::access::ShardLocks as _;
 
-/// 2027-01-15, the time of a [`World`], in seconds.
+/// The time of a [`World`] in Unix seconds (2027-01-15).
 const NOW_S: u64 = 1_800_000_000;
 
-/// Sends each line and expects its reply; one connection, one after another. A reply is written without the CRLF at its
-/// end, with spaces for those inside.
+/// Sends each command in order on one connection and checks its reply. Expected replies omit the
+/// final CRLF and use spaces for inner CRLFs.
 #[track_caller]
 pub(super) fn check(table: &[(&str, &str)]) {
     let mut world = World::resp();
@@ -180,7 +181,7 @@ fn the_words_of_a_command_are_checked_before_its_numbers() {
         ("EXPIRE a x bad", "-ERR Unsupported option bad"),
         ("EXPIRE none x", NO_INTEGER),
         ("EXPIRE a 10 NX NX", ":1"),
-        // But COPY, MEMORY and CLIENT KILL take word by word.
+        // COPY, MEMORY and CLIENT KILL instead validate each argument in order.
         ("CLIENT KILL ID x BAD", "-ERR client-id should be greater than 0"),
         ("CLIENT KILL ID 99 BAD", SYNTAX),
         ("MEMORY USAGE a SAMPLES x bad", NO_INTEGER),
@@ -369,7 +370,7 @@ fn a_client_describes_itself() {
     ] {
         assert!(text.contains(field), "{field} is not in {text}");
     }
-    // What is read with NO-TOUCH is not used.
+    // With NO-TOUCH, a read does not count as an access.
     check_in(
         &mut world,
         &[
@@ -550,7 +551,7 @@ fn a_key_over_the_limit_is_refused_by_reads_too() {
     let head = format!("*2\r\n$3\r\nGET\r\n$65535\r\n{}", &longest[..50_000]);
     world.check(&head, "");
     world.check(&format!("{}\r\n", &longest[50_000..]), "$-1\r\n");
-    // A value may be as long as it likes.
+    // The limit applies only to keys.
     world.check(
         &format!("ECHO {}\r\n", "v".repeat(100)),
         &format!("$100\r\n{}\r\n", "v".repeat(100)),

@@ -1,6 +1,7 @@
-//! Commands in rounds, with other clients' writes and faults between any two of them.
+//! Tests of multi-step commands, with concurrent writes and faults injected between steps.
 //!
-//! Every slot counts as a member of its own, and one node executes for all. The slots ascend as `b`, `c`, `d`, `a`.
+//! Each slot is treated as having its own primary, and one node executes the requests for all of
+//! them. In ascending slot order, the keys are `b`, `c`, `d`, `a`.
 
 use ringhold_types::id::NodeId;
 use ringhold_types::slot::Slot;
@@ -14,16 +15,16 @@ use crate::session::resp::RespSession;
 use crate::shard::Key;
 use crate::shard::watch::{DETACHED_LIFE, DETACHED_MAX, DETACHED_MIN, Issuer};
 
-/// What happens in a round.
+/// The event injected into one step.
 #[derive(Clone, Copy)]
 enum Event {
-    /// Nothing special.
+    /// The step runs normally.
     Calm,
-    /// Another client's commands come before it.
+    /// Another client runs these commands before the step.
     Other(&'static str),
-    /// Its requests are not executed.
+    /// The step's requests are rejected without being executed.
     Refused,
-    /// They are executed, and their answers are lost.
+    /// The step's requests are executed, but their replies are lost.
     Lost,
 }
 use Event::{Calm, Lost, Other, Refused};
@@ -48,7 +49,7 @@ fn queue_of(commands: &str) -> Queue {
     queue
 }
 
-/// A reply in one line, without the lengths of its strings.
+/// Formats a reply on one line, without bulk string lengths.
 fn shown(reply: &[u8]) -> String {
     let text = String::from_utf8_lossy(reply).replace("$-1", "_");
     text.lines().filter(|line| !line.starts_with('$')).collect::<Vec<_>>().join(" ")
@@ -73,7 +74,7 @@ impl Cluster {
         shown(&self.execute(format!("{}\r\n", commands.replace("; ", "\r\n")).as_bytes()))
     }
 
-    /// The reply of a command whose first rounds have these events.
+    /// Runs a command with `events` injected into its first steps, and returns its reply.
     fn run(&mut self, line: &str, events: &[Event]) -> String {
         let primary_of =
             &|slot: Slot| Some(Member { node: NodeId(slot.number().into()), ..Member::default() });
@@ -118,7 +119,8 @@ impl Cluster {
     }
 }
 
-/// Runs a command, or `WATCH` and a transaction, while `a` is 1; how the reply begins, and what `a`, `b` and `c` are then.
+/// Sets `a` to 1, then runs a command, or a `WATCH` followed by a transaction. Checks that the
+/// reply starts with `expected` and that `a`, `b` and `c` end up as `values`.
 #[track_caller]
 fn check(commands: &str, events: &[Event], expected: &str, values: &str) {
     let mut cluster = Cluster::new("SET a 1");

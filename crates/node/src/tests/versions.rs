@@ -1,4 +1,5 @@
-//! The commands that know versions, and their exact replies; versions begin with the time of a [`World`], in microseconds.
+//! Tests of the exact replies of the versioned commands. Versions start at the time of the
+//! [`World`], in microseconds.
 
 use ringhold_types::time::Duration;
 
@@ -25,7 +26,7 @@ fn a_value_is_replaced_or_deleted_if_it_has_a_version() {
         ("EXCAD a 1800000000000001", ":0"),
         ("EXCAD a 1800000000000002", ":1"),
         ("EXCAD a 1800000000000002", ":-1"),
-        // Who is not there has no version to compare.
+        // A missing key has no version, so `VER` is ignored.
         ("EXSET a v XX VER 1800000000000002", NIL),
         ("EXSET a v VER 7", OK),
         ("EXSET a w NX", NIL),
@@ -66,7 +67,7 @@ fn ends_are_set_and_told() {
             ("EXSET a w EX 2 STALEFOR 3000", OK),
             ("EXGET a WITHTTL", "*3 $1 w :1800000000000003 :2000"),
             ("PTTL a", ":5000"),
-            // Both end in 2059, as all else.
+            // Both deadlines are clamped to the maximum, in 2059.
             ("EXSET b v PX 9000000000000000 STALEFOR 9223372036854775807", OK),
             ("EXGET b WITHTTL", "*3 $1 v :1800000000000000 :1035201227774"),
         ],

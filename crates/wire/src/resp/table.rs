@@ -1,4 +1,4 @@
-//! The command table: everything that the server knows about a command except its handler's code.
+//! The command table: all metadata about each command, without the handler code.
 //!
 //! [`find`] turns a name into a [`CommandId`]. The executor routes and runs the command by its row,
 //! and `COMMAND` replies from the same row. Flags, key specifications and tips match Redis 7.2
@@ -19,43 +19,45 @@ pub use lookup::find;
 use shorthand::*;
 use subcommands::{CLIENT, CLUSTER, COMMAND, CONFIG, HOTKEYS, MEMORY, OBJECT};
 
-/// Where keys stand among the words of a command, and what is done with them.
+/// The positions of a command's keys among its arguments, and how the keys are accessed.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
-    /// The word of the first key; the command's name is word 0.
+    /// Index of the first key. The command name has index 0.
     pub first: usize,
-    /// The last key, counted from the first one; negative: from the end of the command, -1 being the last word.
+    /// Offset of the last key from the first. A negative value counts from the end, where -1 is the
+    /// last argument.
     pub last: i8,
-    /// From one key to the next.
+    /// Distance between consecutive keys.
     pub step: usize,
-    /// What is done with them, in the words of Redis.
+    /// The Redis key flags, such as `RO` or `update`.
     pub access: &'static [&'static str],
-    /// What Redis remarks on that.
+    /// The note that Redis attaches to this specification.
     pub notes: Option<&'static str>,
 }
 
-/// A command, or a subcommand.
+/// The metadata of a command or subcommand.
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
-    /// What the executor matches on; a subcommand has its command's.
+    /// The ID that the executor dispatches on. A subcommand has the ID of its parent.
     pub id: CommandId,
-    /// In lower case; a subcommand's as `command|subcommand`.
+    /// The lowercase name, in the form `command|subcommand` for a subcommand.
     pub name: &'static str,
-    /// The number of words with the name (and the subcommand); negative: at least so many.
+    /// Number of arguments, including the command and subcommand names. `-n` means at least `n`.
     pub arity: i16,
-    /// Its properties.
+    /// The flags that `COMMAND` reports.
     pub flags: Flags,
-    /// Where its keys stand.
+    /// The key specifications.
     pub keys: &'static [KeySpec],
-    /// What it belongs to.
+    /// The documentation group, which also determines an ACL category.
     pub group: Group,
-    /// The version of Redis (or Valkey) that brought it; of a module's command, the first that it works with.
+    /// The Redis or Valkey version that introduced the command. For a module command, the first
+    /// version that the module supports.
     pub since: &'static str,
-    /// What routers have to know.
+    /// Routing hints for cluster clients and proxies.
     pub tips: &'static [&'static str],
-    /// What it does.
+    /// A one-sentence description for `COMMAND DOCS` and `HELP`.
     pub summary: &'static str,
-    /// Its subcommands.
+    /// The subcommands, if any.
     pub subcommands: &'static [Self],
     /// The arguments after the name, in the notation of [`super::syntax`].
     pub syntax: &'static str,
@@ -126,20 +128,20 @@ impl Command {
         }
     }
 
-    /// Whether a command of `count` words, its name included, has as many as it takes.
+    /// Returns whether the command accepts `count` arguments, including its name.
     #[must_use]
     pub const fn takes(&self, count: usize) -> bool {
         let arity = self.arity.unsigned_abs() as usize;
         if self.arity < 0 { count >= arity } else { count == arity }
     }
 
-    /// Whether it may change what is stored.
+    /// Returns whether the command may modify data.
     #[must_use]
     pub const fn is_write(&self) -> bool {
         self.flags.has(Flags::WRITE)
     }
 
-    /// The words that are keys of a command with `count` words, in order.
+    /// Returns the indices of the keys, in order, for a call with `count` arguments.
     pub fn key_words(&self, count: usize) -> impl Iterator<Item = usize> {
         self.keys.iter().flat_map(move |spec| {
             let last = usize::from(spec.last.unsigned_abs());
@@ -152,7 +154,7 @@ impl Command {
         })
     }
 
-    /// Its categories of access control.
+    /// Returns the command's ACL categories.
     pub fn categories(&self) -> impl Iterator<Item = &'static str> {
         let has = |flag, name| self.flags.has(flag).then_some(name);
         let is_grouped = self.subcommands.is_empty();
@@ -170,13 +172,13 @@ impl Command {
         .flatten()
     }
 
-    /// The subcommand of this name, in any case.
+    /// Looks up a subcommand by name, ignoring case.
     #[must_use]
     pub fn subcommand(&self, name: &[u8]) -> Option<&'static Self> {
         self.subcommands.iter().find(|sub| sub.last_name().as_bytes().eq_ignore_ascii_case(name))
     }
 
-    /// The place of the subcommand of this name; `u8::MAX` when there is none.
+    /// Returns the index of the named subcommand, or `u8::MAX` if there is none.
     #[must_use]
     pub fn subcommand_idx(&self, name: &[u8]) -> u8 {
         let mut names = self.subcommands.iter().map(|sub| sub.last_name().as_bytes());
@@ -184,7 +186,7 @@ impl Command {
         idx.and_then(|idx| u8::try_from(idx).ok()).unwrap_or(u8::MAX)
     }
 
-    /// The name without that of its command.
+    /// Returns the name without the `command|` prefix of a subcommand.
     #[must_use]
     pub fn last_name(&self) -> &'static str {
         self.name.rsplit_once('|').map_or(self.name, |(_, last)| last)

@@ -1,4 +1,4 @@
-//! Answers on keys: what a cache in front may make of them, problems, values.
+//! Writes HTTP responses for key requests: values, caching header fields and problem documents.
 
 use ringhold_store::entry::{EntryRef, UpdateError, ValueRef};
 use ringhold_store::hash::KeyHash;
@@ -14,14 +14,16 @@ use crate::output::Output;
 use crate::session::Disposition;
 use crate::state::NodeState;
 
-/// What a cache in front may make of an entry (RFC 9111, RFC 5861), and where it came from (RFC 9211).
+/// The data for an entry's `Cache-Control` (RFC 9111, RFC 5861) and `Cache-Status` (RFC 9211)
+/// fields.
 #[derive(Clone, Copy, Debug)]
 struct Freshness {
-    /// Whole seconds until it is stale, or dead; negative: since it is stale. `None`: it has no end.
+    /// Whole seconds until the entry becomes stale or expires. Negative if it is already stale;
+    /// `None` if it has no TTL.
     ttl_s: Option<i64>,
-    /// Whole seconds that it can be read as stale.
+    /// Whole seconds for which the entry can still be served stale.
     stale_for_s: Option<u64>,
-    /// Whether it is read so often that any node had better be asked for it.
+    /// Whether the key is hot enough that clients should spread its reads over all nodes.
     is_spread: bool,
 }
 
@@ -29,7 +31,8 @@ impl Freshness {
     fn of(deadlines: Deadlines, clock: UnixTime, is_spread: bool) -> Self {
         let end = deadlines.soft.or(deadlines.hard);
         let signed = |millis: u64| i64::try_from(millis).unwrap_or(i64::MAX);
-        // A millisecond less, so that what is stale from now on has a negative rest.
+        // Subtract one millisecond so that an entry that becomes stale right now has a negative
+        // TTL.
         let rest_ms = |end: UnixTime| signed(end.as_millis()) - signed(clock.as_millis()) - 1;
         let ttl_s = end.map(|end| rest_ms(end).div_euclid(1000));
         let stale_for_s = deadlines
@@ -54,23 +57,23 @@ impl Freshness {
     }
 }
 
-/// The answer to one request, as it is written.
+/// Writes the response to one request.
 pub(super) struct Answer<'a> {
     pub(super) node: &'a NodeState,
     pub(super) fate: Disposition,
     pub(super) out: &'a mut Output,
-    /// The request's key, if it has one.
+    /// Slot and hash of the request's key, if there is a key.
     pub(super) at: Option<KeyHash>,
-    /// Whether a read found the key.
+    /// Whether a read found the key. `None` if the request is not a read.
     pub(super) is_hit: Option<bool>,
-    /// Whether it answers a `HEAD`: what would be its body is left out.
+    /// Whether the request is a `HEAD`, so that the response body is omitted.
     pub(super) is_head: bool,
-    /// Whether the client has to be told that the connection stays open.
+    /// Whether the response must include `Connection: keep-alive`.
     pub(super) is_keep_alive_told: bool,
 }
 
 impl<'a> Answer<'a> {
-    /// The answer to `request`.
+    /// Creates a writer for the response to `request`.
     pub(super) fn to(
         request: &Request<'_>,
         at: KeyHash,
@@ -88,7 +91,7 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// Begins an answer with what every answer carries.
+    /// Writes the status line and the header fields common to all responses.
     pub(super) fn head(&mut self, status: u16) -> Head<'_> {
         let mut head = Head::new(&mut self.out.bytes, status);
         head.fields(self.out.date.line());
@@ -119,12 +122,12 @@ impl<'a> Answer<'a> {
         self.body(&body);
     }
 
-    /// The body of a problem: its status, code and detail.
+    /// Formats a problem document from a status, a code and a detail message.
     fn problem_text(&self, told: (u16, &str, &str)) -> String {
         problem(told, (&self.node.name, self.node.newest.idx()), self.at.map(|at| at.slot))
     }
 
-    /// Adds the body that was announced.
+    /// Appends the body, unless the request is a `HEAD`.
     fn body(&mut self, text: &str) {
         if !self.is_head {
             self.out.bytes.extend_from_slice(text.as_bytes());
@@ -168,7 +171,7 @@ impl<'a> Answer<'a> {
         }
     }
 
-    /// The current version of an entry whose precondition failed.
+    /// Writes a 412 response with the entry's current version as its `ETag`.
     pub(super) fn precondition_failed(&mut self, version: Option<Version>) {
         let detail = "the entry is not as the request's precondition says";
         let body = self.problem_text((412, "precondition-failed", detail));

@@ -1,7 +1,8 @@
-//! `POST …:fill-lease`: a value, or the right to make it.
+//! `POST …:fill-lease`: returns a key's value, or a lease to compute it.
 //!
-//! `early=` gives that right before the value is stale: to who asks so now and then, the likelier the sooner it will be, nobody ever waits for a
-//! value, and it needs no time in which it is stale.
+//! With `early=`, the lease is granted up to that long before the value becomes stale. If clients
+//! choose that time at random, a refresh becomes more likely as the deadline approaches. Clients
+//! then never wait for a value, and the entry needs no stale period.
 
 use ringhold_store::entry::Lookup;
 use ringhold_types::time::{Duration, Now};
@@ -13,7 +14,12 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::shard::fill_leases::{Claim, Grant};
 use crate::shard::{Key, ShardState};
 
-/// 204 to who gives a lease back; else 200 with a fresh value, or with a stale one that another is renewing; 201 to who fills; 202 to who waits.
+/// Handles a fill lease request. The response status is:
+///
+/// - 200 with a fresh value, or with a stale value that another client is refreshing;
+/// - 201 if the client is granted the lease;
+/// - 202 if the client must wait for the lease holder;
+/// - 204 if the client releases its lease.
 pub(super) fn fill_lease<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
@@ -30,7 +36,7 @@ pub(super) fn fill_lease<C: ShardLocks>(
         return;
     }
     access.write(key.at.slot, |cell, _| {
-        // Another may have filled it since the read.
+        // Another client may have stored the value since the read lock was released.
         if answer_with(cell, key, now, answer, fresh) {
             return;
         }
@@ -66,7 +72,8 @@ pub(super) fn fill_lease<C: ShardLocks>(
     });
 }
 
-/// Answers with the value if there is one, which is to be fresh for so much longer if a time is given; whether there was.
+/// Responds with the key's value if it exists and, when `fresh` is set, stays fresh for that long.
+/// Returns whether a response was written.
 fn answer_with(
     cell: &ShardState,
     key: Key<'_>,
@@ -83,7 +90,7 @@ fn answer_with(
     let deadlines = entry.deadlines();
     let is_due = |for_so_long: Duration| match deadlines.soft {
         Some(soft) => soft <= clock.after(for_so_long),
-        // An entry is not past its hard deadline.
+        // An entry that the lookup returned has not reached its hard deadline.
         None if for_so_long.is_zero() => false,
         None => deadlines.hard.is_some_and(|hard| hard <= clock.after(for_so_long)),
     };

@@ -1,4 +1,4 @@
-//! What `POST` does to a key: counters, times to live, appending.
+//! `POST` operations on a key: increment, touch, append and prepend.
 
 use ringhold_store::entry::{Decision, EntryRef, Outcome, UpdateError};
 use ringhold_types::entry::{Deadlines, Version};
@@ -14,7 +14,8 @@ use crate::args::LargeArg;
 use crate::shard::Key;
 use crate::shard::access::{Access, ShardLocks};
 
-/// `:incr`: a missing counter begins at `initial=` and gets `ttl=`; one that is there keeps its time to live.
+/// `:incr`: a missing counter starts at `initial=` and gets `ttl=`. An existing counter keeps its
+/// TTL.
 pub(super) fn incr<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
@@ -47,7 +48,7 @@ pub(super) fn incr<C: ShardLocks>(
     }
 }
 
-/// `:touch`: value and version stay.
+/// `:touch`: changes the TTL and keeps the value and version.
 pub(super) fn touch<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,
@@ -65,13 +66,13 @@ pub(super) fn touch<C: ShardLocks>(
     match outcome {
         Err(error) => answer.failed(error),
         Ok(Outcome::Touched) => answer.head(204).end(),
-        // Preconditions say nothing of what would fail without them (RFC 9110, 13.2.1).
+        // Preconditions are ignored if the request would fail without them (RFC 9110, 13.2.1).
         Ok(_) if before.is_none() => answer.missing(),
         Ok(_) => answer.precondition_failed(before),
     }
 }
 
-/// `:append` and `:prepend`: a missing key begins as an empty value.
+/// `:append` and `:prepend`: a missing key counts as an empty value.
 pub(super) fn join<C: ShardLocks>(
     request: &Request<'_>,
     key: Key<'_>,

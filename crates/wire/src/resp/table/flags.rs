@@ -2,11 +2,11 @@
 
 use core::fmt;
 
-/// A set of properties of a command.
+/// A set of command flags.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Flags(u32);
 
-/// The properties and the words of Redis for them, in the order in which `COMMAND` lists them.
+/// The Redis name of each flag, in the order in which `COMMAND` lists them.
 const FLAG_NAMES: [(Flags, &str); 19] = [
     (Flags::WRITE, "write"),
     (Flags::READONLY, "readonly"),
@@ -30,60 +30,62 @@ const FLAG_NAMES: [(Flags, &str); 19] = [
 ];
 
 impl Flags {
-    /// None.
+    /// The empty set.
     pub const NONE: Self = Self(0);
-    /// It may change what is stored.
+    /// The command may modify data.
     pub const WRITE: Self = Self(1);
-    /// It only reads.
+    /// The command only reads data.
     pub const READONLY: Self = Self(1 << 1);
-    /// It may need more memory.
+    /// The command may increase memory use.
     pub const DENYOOM: Self = Self(1 << 2);
-    /// It is for administrators.
+    /// The command is administrative.
     pub const ADMIN: Self = Self(1 << 3);
-    /// It belongs to publish and subscribe.
+    /// The command is part of publish/subscribe.
     pub const PUBSUB: Self = Self(1 << 4);
-    /// Scripts may not use it.
+    /// The command is not allowed in scripts.
     pub const NOSCRIPT: Self = Self(1 << 5);
-    /// It may wait.
+    /// The command may block the client.
     pub const BLOCKING: Self = Self(1 << 6);
-    /// It works while data is being loaded.
+    /// The command is allowed while data is loading.
     pub const LOADING: Self = Self(1 << 7);
-    /// It works on a replica that lost its primary.
+    /// The command is allowed on a replica that has lost its primary.
     pub const STALE: Self = Self(1 << 8);
-    /// Monitors do not see it.
+    /// The command is hidden from `MONITOR`.
     pub const SKIP_MONITOR: Self = Self(1 << 9);
-    /// The slow log does not keep it.
+    /// The command is excluded from the slow log.
     pub const SKIP_SLOWLOG: Self = Self(1 << 10);
-    /// Its cost does not grow with the data.
+    /// The command's cost does not grow with the amount of data.
     pub const FAST: Self = Self(1 << 11);
-    /// It works before authentication.
+    /// The command is allowed before authentication.
     pub const NO_AUTH: Self = Self(1 << 12);
-    /// Where its keys stand follows from its arguments.
+    /// The command's key positions depend on its arguments.
     pub const MOVABLE_KEYS: Self = Self(1 << 13);
-    /// It cannot be queued by `MULTI`.
+    /// The command is not allowed inside `MULTI`.
     pub const NO_MULTI: Self = Self(1 << 14);
-    /// It works while a script is running.
+    /// The command is allowed while a script is running.
     pub const ALLOW_BUSY: Self = Self(1 << 15);
-    /// It belongs to the category `@dangerous`; no word in the list of flags.
+    /// The command is in the ACL category `@dangerous`. Not listed as a flag.
     pub const DANGEROUS: Self = Self(1 << 16);
-    /// It belongs to the category `@admin`, without the flag `ADMIN`; no word in the list of flags.
+    /// The command is in the ACL category `@admin` without having the `ADMIN` flag. Not listed as a
+    /// flag.
     pub const ADMIN_CATEGORY: Self = Self(1 << 17);
-    /// It belongs to the category `@connection`, whatever its group; no word in the list of flags.
+    /// The command is in the ACL category `@connection`, regardless of its group. Not listed as a
+    /// flag.
     pub const CONNECTION_CATEGORY: Self = Self(1 << 18);
 
-    /// Those of either.
+    /// Returns the union of both sets.
     #[must_use]
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
     }
 
-    /// Whether all of `other` are among them.
+    /// Returns whether every flag in `other` is set.
     #[must_use]
     pub const fn has(self, other: Self) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// Their words.
+    /// Returns the Redis names of the flags that are set.
     pub fn names(self) -> impl Iterator<Item = &'static str> {
         FLAG_NAMES
             .iter()
@@ -98,25 +100,25 @@ impl fmt::Debug for Flags {
     }
 }
 
-/// What a command belongs to.
+/// The documentation group of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Group {
-    /// The connection.
+    /// Connection management.
     Connection,
-    /// Plain values.
+    /// Commands on string values.
     String,
-    /// Keys, whatever their values are.
+    /// Commands on keys of any type.
     Generic,
-    /// `MULTI` and its relatives.
+    /// `MULTI`, `EXEC` and related commands.
     Transactions,
-    /// The server.
+    /// Server information and configuration.
     Server,
-    /// The cluster.
+    /// Redis Cluster commands.
     Cluster,
 }
 
 impl Group {
-    /// The word of Redis, as `COMMAND DOCS` gives it.
+    /// Returns the group's Redis name, as `COMMAND DOCS` reports it.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -129,7 +131,7 @@ impl Group {
         }
     }
 
-    /// The category of access control.
+    /// Returns the group's ACL category, if it has one.
     pub(super) const fn category(self) -> Option<&'static str> {
         match self {
             Self::Connection => Some("@connection"),

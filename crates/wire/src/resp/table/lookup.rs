@@ -2,13 +2,13 @@
 
 use super::{COMMANDS, CommandId};
 
-/// The longest name of a command, in bytes.
+/// Maximum length of a command name, in bytes.
 const NAME_LEN_MAX: usize = 16;
 
-/// The size of the hash table: a power of two, at most half full.
+/// Number of buckets: a power of two that keeps the table at most half full.
 const ROWS: usize = (2 * COMMANDS.len()).next_power_of_two();
 
-/// A name's row is the first free one from its hash on.
+/// The hash table, with open addressing and linear probing.
 #[expect(clippy::indexing_slicing, reason = "evaluated when compiled")]
 static NAMES: [(u128, Option<CommandId>); ROWS] = {
     let mut rows = [(0, None); ROWS];
@@ -25,7 +25,8 @@ static NAMES: [(u128, Option<CommandId>); ROWS] = {
     rows
 };
 
-/// A name in lower case as a number: what [`find`] compares. Names are letters; a byte that is none stays none.
+/// Packs a lowercased name into the integer that [`find`] compares. Command names consist of
+/// letters, and setting bit 0x20 never turns a non-letter into a letter.
 #[expect(
     clippy::indexing_slicing,
     clippy::arithmetic_side_effects,
@@ -48,7 +49,7 @@ const fn row_of(packed: u128) -> usize {
     (folded.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (u64::BITS - ROWS.ilog2())) as usize
 }
 
-/// The command of this name, in any case.
+/// Looks up a command by name, ignoring case.
 #[inline]
 #[must_use]
 #[expect(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "rows are masked")]

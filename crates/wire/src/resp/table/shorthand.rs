@@ -47,7 +47,7 @@ pub(super) const WMF: Flags = WM.and(Flags::FAST);
 pub(super) const LS: Flags = Flags::LOADING.and(Flags::STALE);
 pub(super) const LSF: Flags = LS.and(Flags::FAST);
 pub(super) const LSC: Flags = LS.and(Flags::CONNECTION_CATEGORY);
-/// Before and around everything else: authentication, transactions.
+/// Flags of the handshake and transaction commands, which are allowed in every server state.
 pub(super) const ALWAYS: Flags = LSF.and(Flags::NOSCRIPT).and(Flags::ALLOW_BUSY);
 pub(super) const HANDSHAKE: Flags = ALWAYS.and(Flags::NO_AUTH);
 pub(super) const SERVER: Flags = LS.and(Flags::NOSCRIPT);
