@@ -1,8 +1,9 @@
-//! The connections of RESP clients as other connections see them: `CLIENT LIST`, `CLIENT KILL`, `CLIENT PAUSE`.
+//! Registry of RESP connections, used by `CLIENT LIST`, `CLIENT KILL` and `CLIENT PAUSE`.
 //!
-//! Each session shares a [`ClientRecord`] with the registry. The session's worker writes it; who lists or kills
-//! clients reads it, whichever worker serves it. The registry's lock is taken when a connection comes or goes and by
-//! the commands that look at all of them, never by others.
+//! Each session shares a [`ClientRecord`] with the registry. The session's worker updates the
+//! record, and commands that list or kill clients read it from any worker. The registry is locked
+//! only when a connection opens or closes and by commands that inspect other clients, so ordinary
+//! requests never take the lock.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -14,107 +15,106 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use ringhold_types::time::{Now, UnixTime};
 use ringhold_wire::resp::table::COMMANDS;
 
-/// What is known of a connection beyond its own session.
+/// The state of a connection that is visible to other connections.
 #[derive(Debug)]
 pub struct ClientRecord {
-    /// Its number: `CLIENT ID`.
+    /// The id that `CLIENT ID` returns.
     pub id: u64,
-    /// Where the client is, as `address:port`.
+    /// The client's address, as `address:port`.
     pub address: Box<str>,
-    /// Where it connected to.
+    /// The local address that the client connected to.
     pub local_address: Box<str>,
-    /// When it connected.
+    /// Time at which the client connected.
     pub since: UnixTime,
-    /// Names that it gave.
     names: Mutex<Names>,
     is_killed: AtomicBool,
-    /// When it last sent something, in milliseconds since 1970.
+    /// Time of the client's last request, in Unix milliseconds.
     active: AtomicU64,
-    /// Its last command, as an index of [`COMMANDS`].
+    /// The last command, as an index into [`COMMANDS`].
     command: AtomicU16,
-    /// Which of the subcommands of that; `u8::MAX`: none.
+    /// Index of the last command's subcommand, or `u8::MAX` if it had none.
     subcommand: AtomicU8,
     namespace: AtomicU16,
     protocol: AtomicU8,
-    /// The commands it queued after `MULTI`; -1: none is open.
+    /// Number of commands queued since `MULTI`, or -1 outside a transaction.
     queued: AtomicI64,
     watched: AtomicU64,
     is_no_evict: AtomicBool,
     is_no_touch: AtomicBool,
-    /// Its descriptor; -1: unknown.
+    /// The socket's file descriptor, or -1 if unknown.
     descriptor: i32,
-    /// What it holds of requests and of answers.
     held: Buffers,
-    /// Whether a command of it waits, and who ended that: see [`Unblocked`].
+    /// One of the `WAIT_*` states. See [`Unblocked`].
     wait: AtomicU8,
-    /// Whether it waits for some time only.
+    /// Whether the blocked command has a timeout.
     is_wait_timed: AtomicBool,
 }
 
-/// No command waits.
+/// No command is blocked.
 const WAIT_NONE: u8 = 0;
-/// One waits.
+/// A command is blocked.
 const WAIT_ON: u8 = 1;
-/// One waited and was told to end as if its time were over.
+/// `CLIENT UNBLOCK` has ended the wait as if it had timed out.
 const WAIT_TIMED_OUT: u8 = 2;
-/// One waited and was told to end with an error.
+/// `CLIENT UNBLOCK` has ended the wait with an error.
 const WAIT_FAILED: u8 = 3;
 
-/// Whether somebody ended the wait of a command: `CLIENT UNBLOCK`.
+/// Whether and how `CLIENT UNBLOCK` ended a blocked command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unblocked {
-    /// Nobody did.
+    /// The command was not unblocked.
     No,
-    /// As if its time were over.
+    /// The command ends as if it had timed out.
     AsTimedOut,
-    /// With an error.
+    /// The command ends with an error.
     WithError,
 }
 
-/// What a connection has in memory of its own, in bytes unless it says otherwise.
+/// Buffer usage of one connection, in bytes unless noted otherwise.
 #[derive(Debug, Default)]
 struct Buffers {
-    /// Of requests that are not executed, and what is free behind them.
+    /// Input that has not been executed, and the spare capacity of the input buffer.
     input: AtomicUsize,
     input_free: AtomicUsize,
-    /// Of the places of arguments of a command that has not come whole.
+    /// Argument offsets of a partially received command.
     args: AtomicUsize,
-    /// Of an open transaction.
+    /// Commands queued in an open transaction.
     queue: AtomicUsize,
-    /// Of answers that are not sent; large values among them; the number of their pieces.
+    /// Unsent replies: bytes in the connection's own buffer, bytes of large values, and number of
+    /// chunks.
     output: AtomicUsize,
     output_large: AtomicUsize,
     output_pieces: AtomicUsize,
 }
 
-/// What a connection holds of requests, in bytes.
+/// Memory that a connection uses to buffer requests, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Input {
-    /// Bytes that were received and not executed.
+    /// Input that was received but not executed.
     pub len: usize,
-    /// What is free behind them.
+    /// Spare capacity of the input buffer.
     pub free: usize,
-    /// The places of the arguments of a command that has not come whole.
+    /// Argument offsets of a partially received command.
     pub args: usize,
-    /// An open transaction.
+    /// Commands queued in an open transaction.
     pub queue: usize,
 }
 
-/// What a connection holds of answers.
+/// Size of a connection's unsent replies.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unsent {
-    /// Bytes in memory of its own.
+    /// Bytes in the connection's own buffer.
     pub len: usize,
-    /// Bytes of large values, which are the store's.
+    /// Bytes of large values, which stay in the store's memory.
     pub large_len: usize,
-    /// The pieces that both are in.
+    /// Number of chunks that hold both kinds of bytes.
     pub pieces: usize,
 }
 
-/// What a client calls itself.
+/// The names that a client has set for itself.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
-    /// `CLIENT SETNAME`; empty: none.
+    /// Set by `CLIENT SETNAME`. Empty if unset.
     pub name: Box<str>,
     /// `CLIENT SETINFO LIB-NAME`.
     pub library: Box<str>,
@@ -122,45 +122,46 @@ pub struct Names {
     pub library_version: Box<str>,
 }
 
-/// What a session tells of itself after a turn.
+/// The state that a session publishes after each batch.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientState {
-    /// The time.
+    /// The current time.
     pub now: Now,
-    /// The last command, as an index of [`COMMANDS`].
+    /// The last command, as an index into [`COMMANDS`].
     pub command: u16,
-    /// Which of the subcommands of that; `u8::MAX`: none.
+    /// Index of the last command's subcommand, or `u8::MAX` if it had none.
     pub subcommand: u8,
-    /// The database.
+    /// The selected database.
     pub namespace: u16,
-    /// The version of the protocol, 2 or 3.
+    /// The RESP version, 2 or 3.
     pub protocol: u8,
-    /// The commands it queued after `MULTI`; -1: none is open.
+    /// Number of commands queued since `MULTI`, or -1 outside a transaction.
     pub queued: i64,
-    /// The keys it watches.
+    /// Number of watched keys.
     pub watched: u64,
-    /// Its reads do not count for eviction.
+    /// Whether `CLIENT NO-TOUCH` is on, so that the client's reads do not affect eviction.
     pub is_no_touch: bool,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Nothing that is done under these locks can leave their content half changed.
+    // Poisoning is harmless: no code that runs under these locks can leave the data half updated.
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl ClientRecord {
-    /// Whether it stands for what a node asks, this one or another, and for no client's connection.
+    /// Returns whether the record stands for requests from a node (this one or a peer) rather than
+    /// for a client connection.
     pub(crate) const fn is_of_node(&self) -> bool {
         self.id == 0
     }
 
-    /// The record of a connection that has just been accepted.
+    /// Creates the record of a newly accepted connection.
     #[must_use]
     pub fn new(id: u64, address: Box<str>, local_address: Box<str>, since: UnixTime) -> Self {
         Self::of_descriptor(id, (address, local_address), since, -1)
     }
 
-    /// The same, with the descriptor of its socket.
+    /// Like [`Self::new`], but also records the socket's file descriptor.
     #[must_use]
     pub fn of_descriptor(
         id: u64,
@@ -191,7 +192,7 @@ impl ClientRecord {
         }
     }
 
-    /// Notes what it holds of requests.
+    /// Records the memory that the connection uses to buffer requests.
     pub fn hold_input(&self, input: Input) {
         self.held.input.store(input.len, Ordering::Relaxed);
         self.held.input_free.store(input.free, Ordering::Relaxed);
@@ -199,26 +200,26 @@ impl ClientRecord {
         self.held.queue.store(input.queue, Ordering::Relaxed);
     }
 
-    /// Notes what it holds of answers.
+    /// Records the size of the connection's unsent replies.
     pub fn hold_unsent(&self, unsent: Unsent) {
         self.held.output.store(unsent.len, Ordering::Relaxed);
         self.held.output_large.store(unsent.large_len, Ordering::Relaxed);
         self.held.output_pieces.store(unsent.pieces, Ordering::Relaxed);
     }
 
-    /// The bytes of answers in memory of its own.
+    /// Returns the bytes of unsent replies in the connection's own buffer.
     #[must_use]
     pub fn output_len(&self) -> usize {
         self.held.output.load(Ordering::Relaxed)
     }
 
-    /// The bytes of requests that are not executed.
+    /// Returns the bytes of input that have not been executed.
     #[must_use]
     pub fn input_len(&self) -> usize {
         self.held.input.load(Ordering::Relaxed)
     }
 
-    /// All that it takes in memory of its own, in bytes.
+    /// Returns the total memory that the connection owns, in bytes.
     #[must_use]
     pub fn memory_len(&self) -> usize {
         let held = &self.held;
@@ -230,37 +231,37 @@ impl ClientRecord {
         held + texts + size_of::<Self>() + size_of::<crate::session::Session>()
     }
 
-    /// Notes that a command of it waits; `is_timed`: for some time only.
+    /// Marks the client as blocked. `is_timed` is true if the blocked command has a timeout.
     pub(crate) fn begin_wait(&self, is_timed: bool) {
         self.is_wait_timed.store(is_timed, Ordering::Relaxed);
         self.wait.store(WAIT_ON, Ordering::Relaxed);
     }
 
-    /// Whether a command of it waits.
+    /// Returns whether the client is blocked in a command.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.wait.load(Ordering::Relaxed) == WAIT_ON
     }
 
-    /// Whether a command of it waits for some time only.
+    /// Returns whether the client is blocked in a command that has a timeout.
     #[must_use]
     pub fn is_wait_timed(&self) -> bool {
         self.is_waiting() && self.is_wait_timed.load(Ordering::Relaxed)
     }
 
-    /// Whether the wait of its command was ended.
+    /// Returns whether `CLIENT UNBLOCK` has ended the client's wait.
     #[must_use]
     pub fn is_unblocked(&self) -> bool {
         self.wait.load(Ordering::Relaxed) > WAIT_ON
     }
 
-    /// Has the wait of its command end, if one waits; whether one did.
+    /// Unblocks the client. Returns whether it was blocked.
     pub(crate) fn unblock(&self, is_error: bool) -> bool {
         let ended = if is_error { WAIT_FAILED } else { WAIT_TIMED_OUT };
         self.wait.compare_exchange(WAIT_ON, ended, Ordering::Relaxed, Ordering::Relaxed).is_ok()
     }
 
-    /// Notes that no command waits any more; who ended it.
+    /// Clears the blocked state and returns whether and how `CLIENT UNBLOCK` ended the wait.
     pub(crate) fn end_wait(&self) -> Unblocked {
         match self.wait.swap(WAIT_NONE, Ordering::Relaxed) {
             WAIT_TIMED_OUT => Unblocked::AsTimedOut,
@@ -269,30 +270,30 @@ impl ClientRecord {
         }
     }
 
-    /// Whether it is to be closed without executing anything more.
+    /// Returns whether the connection must be closed without executing further requests.
     #[inline]
     #[must_use]
     pub fn is_killed(&self) -> bool {
         self.is_killed.load(Ordering::Relaxed)
     }
 
-    /// Its names.
+    /// Returns a copy of the client's names.
     #[must_use]
     pub fn names(&self) -> Names {
         lock(&self.names).clone()
     }
 
-    /// Changes its names.
+    /// Updates the client's names.
     pub fn rename(&self, change: impl FnOnce(&mut Names)) {
         change(&mut lock(&self.names));
     }
 
-    /// `CLIENT NO-EVICT`: recorded, nothing follows from it.
+    /// Sets the `CLIENT NO-EVICT` flag, which is reported but has no effect.
     pub fn set_no_evict(&self, is_no_evict: bool) {
         self.is_no_evict.store(is_no_evict, Ordering::Relaxed);
     }
 
-    /// Notes what the session did last.
+    /// Records the session's latest activity.
     pub fn update(&self, state: ClientState) {
         self.active.store(state.now.unix().as_millis(), Ordering::Relaxed);
         self.command.store(state.command, Ordering::Relaxed);
@@ -304,7 +305,7 @@ impl ClientRecord {
         self.is_no_touch.store(state.is_no_touch, Ordering::Relaxed);
     }
 
-    /// Appends the line of `CLIENT LIST`, in the form of Redis 7.2, without a line break.
+    /// Appends the client's `CLIENT LIST` line in the Redis 7.2 format, without a line break.
     pub fn describe(&self, now: Now, line: &mut String) {
         let names = self.names();
         let seconds = |then: u64| now.unix().as_millis().saturating_sub(then) / 1000;
@@ -349,21 +350,21 @@ impl ClientRecord {
         debug_assert!(written.is_ok(), "a string takes everything");
     }
 
-    /// How long it has been connected, in seconds.
+    /// Returns the age of the connection, in seconds.
     #[must_use]
     pub fn age_s(&self, now: Now) -> u64 {
         now.unix().as_millis().saturating_sub(self.since.as_millis()) / 1000
     }
 }
 
-/// Which commands wait while a pause lasts.
+/// The commands that `CLIENT PAUSE` currently blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pause {
-    /// None.
+    /// No commands.
     Off,
-    /// Those that may write.
+    /// Commands that may write.
     Writes,
-    /// All but those that end it.
+    /// All commands except those that end the pause.
     All,
 }
 
@@ -371,16 +372,16 @@ pub enum Pause {
 #[derive(Debug, Default)]
 pub struct Clients {
     all: Mutex<BTreeMap<u64, Arc<ClientRecord>>>,
-    /// Grows with every kill, so that workers know when to look.
+    /// Kill counter. Workers check for killed connections when it changes.
     kills: AtomicU64,
-    /// The end of the pause in milliseconds since 1970; 0: none.
+    /// End of the pause in Unix milliseconds, or 0 if there is no pause.
     pause_until: AtomicU64,
     is_pause_of_all: AtomicBool,
-    /// The most that one client held of late.
     peaks: Peaks,
 }
 
-/// The longest buffers of single clients of late, in bytes: of the present period and of the one before.
+/// Largest buffer sizes of any single client, in bytes. Index 0 is the current period and index 1
+/// the previous one.
 #[derive(Debug, Default)]
 struct Peaks {
     input: [AtomicUsize; 2],
@@ -388,28 +389,29 @@ struct Peaks {
 }
 
 impl Clients {
-    /// Lets a client in.
+    /// Registers a client.
     pub fn add(&self, record: Arc<ClientRecord>) {
         lock(&self.all).insert(record.id, record);
     }
 
-    /// Forgets a client.
+    /// Unregisters a client.
     pub fn remove(&self, id: u64) {
         lock(&self.all).remove(&id);
     }
 
-    /// Visits every client in the order of their numbers.
+    /// Calls `visit` for every client, in ascending order of id.
     pub fn each(&self, mut visit: impl FnMut(&ClientRecord)) {
         lock(&self.all).values().for_each(|record| visit(record));
     }
 
-    /// Notes how long the buffers of one client are.
+    /// Includes one client's buffer sizes in the recent peaks.
     pub fn note_buffers(&self, input_len: usize, output_len: usize) {
         self.peaks.input[0].fetch_max(input_len, Ordering::Relaxed);
         self.peaks.output[0].fetch_max(output_len, Ordering::Relaxed);
     }
 
-    /// The longest input and output of a single client in this period and the one before, in bytes.
+    /// Returns the largest input and output buffer of any client during the current and the
+    /// previous period, in bytes.
     #[must_use]
     pub fn buffers_max(&self) -> (usize, usize) {
         let most = |both: &[AtomicUsize; 2]| {
@@ -418,7 +420,7 @@ impl Clients {
         (most(&self.peaks.input), most(&self.peaks.output))
     }
 
-    /// Begins another period for [`Clients::buffers_max`]; to be called every few seconds.
+    /// Starts a new period for [`Clients::buffers_max`]. Call it every few seconds.
     pub fn begin_period(&self) {
         let (mut input, mut output) = (0, 0);
         self.each(|record| {
@@ -430,18 +432,19 @@ impl Clients {
         }
     }
 
-    /// Has the wait of a client's command end; whether there is such a client, and one waited.
+    /// Unblocks client `id`. Returns whether the client exists and was blocked.
     pub(crate) fn unblock(&self, id: u64, is_error: bool) -> bool {
         lock(&self.all).get(&id).is_some_and(|record| record.unblock(is_error))
     }
 
-    /// How many there are.
+    /// Returns the number of clients.
     #[must_use]
     pub fn count(&self) -> usize {
         lock(&self.all).len()
     }
 
-    /// Has every client closed that `is_meant`; how many they are. From now on they execute nothing.
+    /// Marks every client that matches `is_meant` for closing and returns their number. These
+    /// clients execute no further requests.
     pub fn kill(&self, mut is_meant: impl FnMut(&ClientRecord) -> bool) -> usize {
         let all = lock(&self.all);
         let meant = all.values().filter(|record| is_meant(record));
@@ -453,13 +456,14 @@ impl Clients {
         count
     }
 
-    /// A number that grows with every kill.
+    /// Returns a counter that increases whenever clients are killed.
     #[must_use]
     pub fn kills(&self) -> u64 {
         self.kills.load(Ordering::Acquire)
     }
 
-    /// Has commands wait until a time; `CLIENT PAUSE`. A pause of writes does not shorten or weaken one of all.
+    /// Pauses commands until `until`, for `CLIENT PAUSE`. A new pause never shortens an active one,
+    /// and never reduces a pause of all commands to a pause of writes.
     pub fn pause(&self, until: UnixTime, is_of_all: bool, now: Now) {
         let goes_on = self.pause_at(now) != Pause::Off;
         let before = self.pause_until.load(Ordering::Relaxed);
@@ -469,17 +473,17 @@ impl Clients {
         self.pause_until.store(until, Ordering::Release);
     }
 
-    /// Ends a pause.
+    /// Ends the pause.
     pub fn unpause(&self) {
         self.pause_until.store(0, Ordering::Release);
     }
 
-    /// Which commands wait now.
+    /// Returns which commands are paused at `now`.
     #[inline]
     #[must_use]
     pub fn pause_at(&self, now: Now) -> Pause {
         let until = self.pause_until.load(Ordering::Acquire);
-        // Nothing is asked of the time where there is no pause: this is looked at for every request.
+        // This runs for every request, so skip the time conversion if there is no pause.
         if until == 0 || until <= now.unix().as_millis() {
             Pause::Off
         } else if self.is_pause_of_all.load(Ordering::Relaxed) {

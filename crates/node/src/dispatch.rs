@@ -1,13 +1,16 @@
-//! One turn of a worker: the requests of many connections, three passes at a time.
+//! Processes the requests of many connections as one batch, in three phases.
 //!
-//! The worker reads each ready connection into the turn's one input buffer ([`RequestBatch::space`], [`RequestBatch::received`]),
-//! which decodes every complete request. [`RequestBatch::execute`] then goes over the requests in blocks: the memory that a
-//! block's keys live in is fetched for all of them at once, so that the misses overlap, and the requests are executed
-//! in their order. Their answers stand one after another in one output, which the worker sends
-//! ([`RequestBatch::answer`]).
+//! 1. The worker reads each ready connection into the batch's input buffer
+//!    ([`RequestBatch::space`], [`RequestBatch::received`]), and every complete request is decoded.
+//! 2. [`RequestBatch::execute`] runs the requests in order, in blocks. It prefetches the memory for
+//!    all keys of a block together, so that the cache misses overlap.
+//! 3. The worker sends the replies, which are stored consecutively in one output buffer
+//!    ([`RequestBatch::answer`]).
 //!
-//! Bounds: a connection is read at most [`READ_LEN`] bytes a turn; it is answered at most `ANSWER_LEN_MAX` bytes and
-//! one more request's answer, the rest of its requests waits until that has been sent. So it does after long requests.
+//! Limits: a batch reads at most [`READ_LEN`] bytes from a connection. It produces at most
+//! `ANSWER_LEN_MAX` bytes plus one more reply for that connection, whose remaining requests wait
+//! until that output has been sent. Expensive requests also make the remaining ones wait for a
+//! later batch.
 
 mod backpressure;
 mod decode;
@@ -48,33 +51,37 @@ use hot_key_cache::Borrowed;
 use peer_backpressure::Undelivered;
 use route::Waiting;
 
-/// How much is read from a connection at once, in bytes.
+/// Maximum number of bytes read from a connection at once.
 pub const READ_LEN: usize = 64 * 1024;
-/// The length of the input buffer, in bytes: so many full reads fit into a turn.
+/// Size of the input buffer in bytes, enough for 16 full reads per batch.
 const INPUT_LEN: usize = 16 * READ_LEN;
-/// A turn that has so many requests takes no further connection: enough for the passes to be worth it, few enough that
-/// the requests, their bytes and their answers stay in the core's own cache from one pass to the next.
+/// Number of requests at which a batch accepts no more connections. It is large enough to amortize
+/// the phases, and small enough that requests and replies stay in the core's private cache between
+/// them.
 const TURN_REQUESTS: usize = 512;
-/// A connection with more unexecuted bytes than this is read and executed apart from the others.
+/// A connection with more unexecuted bytes than this is read and executed separately from the
+/// others.
 const SHARED_LEFTOVER_MAX: usize = 4 * READ_LEN;
-/// When a connection's answers of one turn are longer, its further requests wait until they are sent.
+/// Reply bytes per connection and batch. Above this limit, the connection's remaining requests wait
+/// until the replies have been sent.
 const ANSWER_LEN_MAX: usize = 256 * 1024;
 
-/// When the requests of a turn have touched so many bytes beside their own entries, each connection has one more such request
-/// executed and its further ones wait for the next turn, so that the others are served in between.
+/// Work limit of a batch, in bytes that requests touch in addition to their own entries. Above this
+/// limit, each connection executes one more expensive request and its remaining requests wait for
+/// the next batch, so that other connections are served in between.
 const EFFORT_MAX: u64 = 1 << 20;
 
-/// The worker's connections.
+/// Access to the sessions of a worker's connections.
 pub trait Sessions {
-    /// The session of connection `idx`, while it exists.
+    /// Returns the session of connection `idx`, or `None` if it no longer exists.
     fn session(&mut self, idx: usize) -> Option<&mut Session>;
 }
 
-/// The requests and answers of one turn.
+/// The requests and replies of one event loop iteration.
 #[derive(Debug)]
 pub struct RequestBatch {
     input: Vec<u8>,
-    /// The bytes of `input` that are taken.
+    /// Number of bytes of `input` in use.
     input_len: usize,
     /// The arguments of all RESP commands, as ranges of `input`.
     ranges: Vec<Range<usize>>,
@@ -82,47 +89,48 @@ pub struct RequestBatch {
     reads: Vec<ConnectionInput>,
     answers: Vec<Answer>,
     output: Output,
-    /// What the turn's requests did beside reading and writing their own entries, in bytes touched.
+    /// Work that the batch's requests did in addition to reading and writing their own entries, in
+    /// bytes touched.
     effort: u64,
-    /// The words of inline commands.
+    /// The arguments of inline commands.
     inline: Vec<u8>,
     counts: Counts,
     value_len_max: usize,
-    /// Whose counters the counts are added to.
+    /// Index of the worker whose statistics receive `counts`.
     worker: usize,
-    /// Replies of the present connection that cannot leave with this turn.
+    /// Replies of the current connection that cannot be sent with this batch.
     waiting: Vec<Waiting>,
-    /// Up to where in the output it is certain what the present connection gets.
+    /// Output position (bytes, inserts) up to which the current connection's replies are final.
     handed_out: (usize, usize),
-    /// The next ticket of this worker.
+    /// The next ticket number that this worker will issue.
     ticket_next: u32,
-    /// The shards that have something to tell.
+    /// Shards that may have pending replication messages or notifications.
     dirty: ShardSet,
-    /// The slots for which requests of other members wait, and those requests' connections, the first to come first.
+    /// Slot and connection of each forwarded request that is on hold, oldest first.
     held: Vec<(Slot, usize)>,
     sampler: Sampler,
     borrowed: Borrowed,
     undelivered: Undelivered,
 }
 
-/// What one connection contributed.
+/// One connection's share of a batch.
 #[derive(Clone, Debug)]
 struct ConnectionInput {
     connection: usize,
-    /// Its bytes in the input.
+    /// Its range of the input buffer.
     bytes: Range<usize>,
-    /// Its requests.
+    /// Its range of the batch's requests.
     requests: Range<usize>,
-    /// Where its first undecoded byte is.
+    /// Offset of its first undecoded byte.
     decoded: usize,
 }
 
 /// One decoded request.
 #[derive(Clone, Debug)]
 struct Request {
-    /// Where the memory of its (first) key is.
+    /// Location of the request's first key, for prefetching.
     place: Option<Place>,
-    /// Where its first byte is.
+    /// Offset of the request in the input buffer.
     start: usize,
     what: RequestKind,
 }
@@ -132,11 +140,11 @@ enum RequestKind {
     Resp {
         args: Range<usize>,
         command: Option<CommandId>,
-        /// What is computed from its first key.
+        /// Slot and hash of the first key.
         key: Option<KeyHash>,
-        /// The database at the time of decoding.
+        /// The database that was selected when the command was decoded.
         namespace: NamespaceId,
-        /// Whether the arguments are ranges of the inline words.
+        /// Whether the argument ranges refer to the `inline` buffer instead of the input buffer.
         is_inline: bool,
     },
     RespBroken(DecodeError),
@@ -144,22 +152,23 @@ enum RequestKind {
         head: Range<usize>,
         body: Range<usize>,
         key: KeyHash,
-        /// What was decoded, when that is all there is to know.
+        /// The decoded request, if it is simple enough that the head need not be parsed again.
         plain: Option<Plain>,
-        /// Whether its connection stays.
+        /// Whether the connection stays open after the response.
         is_keep_alive: bool,
-        /// Whether it is served to whom sent it.
+        /// Whether the client is authorized to send this request.
         is_let_in: bool,
     },
     HttpRefused(Refusal),
-    /// From here on the connection is the control plane's.
+    /// The control plane serves the connection from this request on.
     HandOver,
-    /// The client waits for leave to send the body.
+    /// The client waits for `100 Continue` before it sends the body.
     HttpContinue,
 }
 
 impl Request {
-    /// Whether what its client may send changes when it succeeds.
+    /// Returns whether the request can authenticate the client, which changes the limits for
+    /// decoding its later requests.
     fn may_authenticate(&self) -> bool {
         matches!(
             self.what,
@@ -167,7 +176,7 @@ impl Request {
         )
     }
 
-    /// What is computed from its first key.
+    /// Returns the slot and hash of the first key.
     fn key(&self) -> Option<KeyHash> {
         match &self.what {
             RequestKind::Resp { key, .. } => *key,
@@ -184,7 +193,7 @@ impl Request {
         matches!(self.what, RequestKind::Resp { command: Some(CommandId::Get), .. })
     }
 
-    /// What the bytes from `start` on ask for.
+    /// Creates a request whose bytes begin at offset `start` of the input buffer.
     #[inline(always)]
     fn new(start: usize, what: RequestKind) -> Self {
         let place = match &what {
@@ -210,16 +219,16 @@ impl Request {
     }
 }
 
-/// What is to be sent to one connection.
+/// The part of a batch's output that goes to one connection.
 #[derive(Clone, Copy, Debug)]
 pub struct AnswerRef<'a> {
-    /// The connection.
+    /// Index of the connection.
     pub connection: usize,
-    /// Its first byte in the output.
+    /// Start offset in the output buffer.
     pub from: usize,
-    /// The end of its bytes.
+    /// End offset in the output buffer, exclusive.
     pub to: usize,
-    /// The large values between them.
+    /// Large values to insert within that range.
     pub inserts: &'a [Insert],
 }
 
@@ -231,7 +240,7 @@ struct Answer {
 }
 
 impl RequestBatch {
-    /// An empty turn of worker `worker`; it takes a megabyte for its input.
+    /// Creates an empty batch for worker `worker`. Allocates a 1 MiB input buffer.
     #[must_use]
     pub fn new(node: &NodeState, worker: usize) -> Self {
         Self {
@@ -258,7 +267,7 @@ impl RequestBatch {
         }
     }
 
-    /// Begins a new turn.
+    /// Resets the buffers for a new batch.
     pub fn begin(&mut self) {
         self.input_len = 0;
         self.ranges.clear();
@@ -274,14 +283,16 @@ impl RequestBatch {
         }
     }
 
-    /// Whether another connection can be read in this turn.
+    /// Returns whether the batch has capacity to read another connection.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.requests.len() < TURN_REQUESTS
             && self.input_len + SHARED_LEFTOVER_MAX + READ_LEN <= INPUT_LEN
     }
 
-    /// Where the next bytes of `session` go: behind its unexecuted ones, or straight into the value that comes in.
+    /// Returns the buffer for the next read of `session`. It is either the pages of a large value
+    /// that is being received, or a part of the input buffer that leaves space for the session's
+    /// unexecuted bytes.
     pub fn space<'s>(&'s mut self, session: &'s mut Session) -> &'s mut [u8] {
         let is_apart = session.missing > 0 || session.awaits_value();
         if let Some(incoming) = &mut session.incoming
@@ -296,7 +307,8 @@ impl RequestBatch {
         &mut self.input[from..from + READ_LEN]
     }
 
-    /// Notes that `len` bytes were put where [`RequestBatch::space`] said, and decodes what is complete.
+    /// Records that `len` bytes were read into [`RequestBatch::space`], and decodes all complete
+    /// requests.
     pub fn received(
         &mut self,
         node: &NodeState,
@@ -306,7 +318,8 @@ impl RequestBatch {
     ) {
         self.counts.add(Counter::BytesIn, len as u64);
         if session.fate != Disposition::Open {
-            // Only its last replies are waited for; what is left of its bytes is the control plane's.
+            // The connection only waits for its last replies. Any remaining input belongs to the
+            // control plane.
             session.is_paused = false;
             return self.pass(connection);
         }
@@ -348,8 +361,9 @@ impl RequestBatch {
         });
     }
 
-    /// Puts what `session` has left over before the `len` bytes that came, at the end of the input; where they end then.
-    /// `None`: more has to come before anything can be decoded.
+    /// Places the unexecuted bytes of `session` in front of the `len` new bytes, at the end of the
+    /// input buffer. Returns the end offset of the result, or `None` if more input is needed before
+    /// decoding.
     fn join(&mut self, session: &mut Session, mut len: usize) -> Option<usize> {
         let start = self.input_len;
         if session.missing > 0 {
@@ -360,7 +374,7 @@ impl RequestBatch {
             }
             len = 0;
         }
-        // What is not the value's follows behind what is kept of its request.
+        // Bytes that follow the large value are appended to the retained start of its request.
         let mut unread = start..start + len;
         if let Some(incoming) = &mut session.incoming
             && !incoming.is_whole()
@@ -384,20 +398,20 @@ impl RequestBatch {
         }
         self.input.copy_within(unread, from);
         self.input[start..from].copy_from_slice(&session.leftover);
-        // Given back, not kept: a connection between requests takes no memory for what it received before.
+        // Free the buffer, so that an idle connection uses no memory for past input.
         session.leftover = Vec::new();
         Some(end)
     }
 
-    /// Notes a connection of which nothing can be decoded yet.
+    /// Adds a connection that has no input to decode yet.
     fn pass(&mut self, connection: usize) {
         let (start, request) = (self.input_len, self.requests.len());
         let (bytes, requests) = (start..start, request..request);
         self.reads.push(ConnectionInput { connection, bytes, requests, decoded: start });
     }
 
-    /// Notes what another member has answered, if it may be told to others who ask the same; to be called before the session
-    /// is told.
+    /// Caches a peer's reply if it comes with a hot-key lease. Call this before passing the reply
+    /// to the session.
     pub fn answered(&mut self, ticket: Ticket, outcome: Outcome<'_>) {
         if let Outcome::Lent(micros, answer) = outcome {
             let length = Duration::from_micros(micros.into()).min(HOT_KEY_LEASE_MAX);
@@ -405,17 +419,17 @@ impl RequestBatch {
         }
     }
 
-    /// How many connections have an answer (which may be empty).
+    /// Returns the number of connections that have output, which may be empty.
     #[must_use]
     pub fn answers(&self) -> usize {
         self.answers.len()
     }
 
-    /// Answer `number`, in the order of reading.
+    /// Returns the output of the connection that was read at position `number`.
     ///
     /// # Panics
     ///
-    /// Unless `number` < [`RequestBatch::answers`].
+    /// If `number` is not less than [`RequestBatch::answers`].
     #[must_use]
     pub fn answer(&self, number: usize) -> AnswerRef<'_> {
         let answer = &self.answers[number];
@@ -427,7 +441,7 @@ impl RequestBatch {
         }
     }
 
-    /// All answers of the turn.
+    /// Returns the output of the whole batch.
     #[must_use]
     pub fn output(&self) -> &Output {
         &self.output

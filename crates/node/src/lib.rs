@@ -1,10 +1,13 @@
-//! One whole Ringhold node as deterministic state machines: each is given the time and an input, and hands back
-//! everything it wants done.
+//! A complete Ringhold node as deterministic state machines. Each takes the time and an input, and
+//! returns the actions to perform.
 //!
-//! [`shard::ShardState`] is one shard of memory with the order of its slots; [`session::Session`] is a client
-//! connection's protocol state; [`dispatch::RequestBatch`] carries the requests of many connections through both, three
-//! passes at a time. This crate knows nothing of sockets, threads, clocks and files: the edge reads, locks and
-//! writes, the simulator does the same without devices.
+//! - [`shard::ShardState`] is one shard of the store together with the ordering state of its slots.
+//! - [`session::Session`] is the protocol state of a client connection.
+//! - [`dispatch::RequestBatch`] runs the requests of many connections against both, in three
+//!   phases.
+//!
+//! This crate does not use sockets, threads, clocks or files. The server's I/O layer does the
+//! reading, locking and writing, and the simulator does the same with simulated devices.
 
 pub mod args;
 pub mod auth;

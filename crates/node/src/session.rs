@@ -1,4 +1,4 @@
-//! A client connection's protocol state: what was agreed, and what was received but not executed.
+//! The state of a client connection: negotiated options, unexecuted input and pending replies.
 
 pub mod http;
 pub mod large_value;
@@ -28,14 +28,14 @@ use crate::session::resp::{Replies, RespSession};
 use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 
-/// What becomes of a connection once its answers have left.
+/// What happens to a connection after its replies have been sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disposition {
-    /// It stays.
+    /// The connection stays open.
     Open,
-    /// It is served by the control plane from its first unexecuted byte on.
+    /// The control plane takes over the connection, starting at the first unexecuted byte.
     HandOver,
-    /// It is closed: the client asked for it, or sent what cannot be understood.
+    /// The connection is closed, for example on the client's request or after a protocol error.
     Close,
 }
 
@@ -43,82 +43,82 @@ pub enum Disposition {
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "facts about a connection, in any combination")]
 pub struct Session {
-    /// What its client speaks.
     pub(crate) speaks: ProtocolState,
-    /// Bytes that were received and belong to no executed request.
+    /// Input that was received but not executed.
     pub(crate) leftover: Vec<u8>,
-    /// The bytes that the node's account has for it.
+    /// Bytes currently charged to the node's buffer budget for this connection.
     pub(crate) held: usize,
-    /// Whether it may hold more, whatever others hold.
+    /// Whether the connection has priority, which lets it exceed the buffer budget.
     pub(crate) is_first: bool,
-    /// Whether a request was executed since it may.
+    /// Whether a request has been executed since the connection got priority.
     pub(crate) is_served: bool,
-    /// Whether its next request was not executed, since there is no room for what it would hold.
+    /// Whether the next request was deferred because the buffer budget is full.
     pub(crate) is_put_off: bool,
-    /// Since when it waits for others to hold less.
+    /// Set while the connection waits for the buffer budget.
     pub(crate) awaits_room: Option<Waiting>,
-    /// What becomes of the connection.
     pub(crate) fate: Disposition,
-    /// Whether the leftover may hold a whole request (execution stopped because of the length of the answers).
+    /// Whether `leftover` may hold a complete request, for example because execution stopped at the
+    /// output limit.
     pub(crate) has_work: bool,
-    /// Whether its requests wait for the end of a pause.
+    /// Whether execution is suspended, for example by `CLIENT PAUSE` or by a request on hold.
     pub(crate) is_paused: bool,
-    /// How many turns had a whole request of it, wrapping.
+    /// Wrapping count of the batches that contained a complete request of this connection.
     pub(crate) turns_served: u32,
-    /// How many bytes must come until the leftover need be decoded again.
+    /// Number of bytes that must arrive before `leftover` is worth decoding again.
     pub(crate) missing: usize,
     /// A large value that is being received.
     pub(crate) incoming: Option<Box<Incoming>>,
-    /// Replies that cannot leave yet.
+    /// Replies that cannot be sent yet.
     pub(crate) backlog: Option<Box<ReplyQueue>>,
-    /// Since when its next request waits for somebody who can execute it.
+    /// Time since which the next request has been on hold because no member can execute it.
     pub(crate) held_since: Option<Instant>,
-    /// When what waits is to be looked at again, whatever comes.
+    /// Time at which the session must be polled, even if no event arrives.
     pub(crate) care: Option<Instant>,
-    /// What it is, if it is no client's: the one request of another member.
+    /// Set if the session runs a request that another member forwarded.
     pub(crate) guest: Option<ForwardedOrigin>,
 }
 
-/// A request of another member that is executed here.
+/// The origin and status of a forwarded request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct ForwardedOrigin {
-    /// Who asks.
+    /// The requesting member.
     pub(crate) from: Member,
-    /// It is about the slots that this map gives this member; 0: about those of its keys.
+    /// Index of the map whose slot assignment a keyless request refers to. It is 0 for a request
+    /// that is routed by its keys.
     pub(crate) map: MapIdx,
-    /// Another member is to execute it, in the map of this index.
+    /// Set if another member must execute the request, according to the map with this index.
     pub(crate) elsewhere: Option<MapIdx>,
     pub(crate) loan: Loan,
     pub(crate) answering: Answering,
 }
 
-/// How far the answer of a guest's request is with the room that it needs.
+/// Backpressure state of the reply to a forwarded request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Answering {
-    /// It can be dropped: nothing was changed.
+    /// The request has changed nothing, so the reply can be discarded.
     #[default]
     Repeatable,
-    /// It cannot be.
+    /// The reply cannot be discarded.
     Final,
-    /// It is long, and counts as undelivered.
+    /// The reply is long and has been counted as undelivered.
     Counted,
-    /// There is no room for it, and nothing was changed.
+    /// The request was deferred for lack of reply memory, and has changed nothing.
     PutOff,
 }
 
-/// Whether the answer of a guest's request is lent.
+/// State of the hot-key lease for a forwarded request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Loan {
-    /// Nobody wants that.
+    /// No lease was requested.
     #[default]
     No,
-    /// Who asks wants it.
+    /// The peer has requested a lease.
     Wanted,
-    /// It is, for so many microseconds.
+    /// A lease was granted for this many microseconds.
     Given(u32),
 }
 
-/// The protocol of a connection.
+/// The protocol-specific state of a connection.
 #[derive(Debug)]
 pub(crate) enum ProtocolState {
     Resp(RespSession),
@@ -126,13 +126,13 @@ pub(crate) enum ProtocolState {
 }
 
 impl Session {
-    /// A session that speaks RESP.
+    /// Creates a RESP session.
     #[must_use]
     pub fn resp(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
         Self::new(ProtocolState::Resp(RespSession::new(record, is_password_required)))
     }
 
-    /// A session that speaks RESP and is shown the cluster.
+    /// Creates a RESP session for a Redis Cluster client, which is redirected to other nodes.
     #[must_use]
     pub fn resp_cluster(record: Arc<ClientRecord>, is_password_required: bool) -> Self {
         let mut resp = RespSession::new(record, is_password_required);
@@ -140,20 +140,20 @@ impl Session {
         Self::new(ProtocolState::Resp(resp))
     }
 
-    /// A session that speaks HTTP.
+    /// Creates an HTTP session.
     #[must_use]
     pub fn http() -> Self {
         Self::new(ProtocolState::Http(HttpSession::default()))
     }
 
-    /// A session that speaks HTTP with this process itself, which needs no password.
+    /// Creates an HTTP session for requests from this process, which need no password.
     #[must_use]
     pub fn http_of_node() -> Self {
         Self::new(ProtocolState::Http(HttpSession { is_trusted: true, ..HttpSession::default() }))
     }
 
-    /// A session that speaks HTTP, for one request whose body has come: what is received is its head, with the body's
-    /// length and without the body.
+    /// Creates an HTTP session for one request whose body has already been received. The input must
+    /// be only the request head, including the body length.
     #[must_use]
     pub fn http_with(body: Body) -> Self {
         let incoming = Some(Box::new(body.into_incoming()));
@@ -182,7 +182,7 @@ impl Session {
         }
     }
 
-    /// Has the decoder begin again with the first unexecuted byte.
+    /// Resets the decoder, so that it restarts at the first unexecuted byte.
     pub(crate) fn forget_progress(&mut self) {
         self.missing = 0;
         match &mut self.speaks {
@@ -191,27 +191,29 @@ impl Session {
         }
     }
 
-    /// Whether a large value is coming in of which bytes are missing.
+    /// Returns whether a large value is being received and is still incomplete.
     #[inline]
     pub(crate) fn awaits_value(&self) -> bool {
         self.incoming.as_ref().is_some_and(|incoming| !incoming.is_whole())
     }
 
-    /// What becomes of the connection once its answers have left.
+    /// Returns what happens to the connection after its replies have been sent.
     #[must_use]
     pub fn fate(&self) -> Disposition {
         self.fate
     }
 
-    /// Whether requests may wait that were received and not executed.
+    /// Returns whether there may be received requests that are ready to execute.
     #[must_use]
     pub fn has_work(&self) -> bool {
         self.has_work
     }
 
-    /// How many bytes may be received of it now; 0: it waits until all connections together hold less.
+    /// Returns how many bytes may be read from the connection now. 0 means that it must wait for
+    /// the buffer budget.
     pub fn room(&mut self, node: &NodeState) -> usize {
-        // A value that goes into pages is the store's; and who is not read is not handed the replies of other members either.
+        // A streamed value is charged to the store instead. A connection with queued replies must
+        // stay readable, because it gets the replies from other members only when it is read.
         let is_free = self.awaits_value() || self.backlog.is_some();
         if is_free || !node.held.is_full() || self.may_exceed(node) {
             return usize::MAX;
@@ -219,13 +221,15 @@ impl Session {
         FREE_LEN_MAX.saturating_sub(self.leftover.len())
     }
 
-    /// Whether it may hold more than others leave; one that needs it may, as long as no other does.
+    /// Returns whether the connection may exceed the buffer budget. Takes priority if the
+    /// connection needs it and no other connection has it.
     pub(crate) fn may_exceed(&mut self, node: &NodeState) -> bool {
         let is_needed = self.is_put_off || self.leftover.len() >= FREE_LEN_MAX;
         self.is_first || is_needed && self.go_first(&node.held)
     }
 
-    /// Has it go first, unless another does; whether it does.
+    /// Takes priority unless another connection has it. Returns whether this connection has
+    /// priority.
     fn go_first(&mut self, account: &BufferBudget) -> bool {
         if !self.is_first && account.go_first() {
             (self.is_first, self.is_served) = (true, false);
@@ -233,8 +237,8 @@ impl Session {
         self.is_first
     }
 
-    /// Lets others go first, once the request is executed that it went first for and its answer is taken; `unsent_len`: the
-    /// bytes of its answers that are not.
+    /// Releases priority once the request that needed it has been executed and the client has read
+    /// most of the reply. `unsent_len` is the number of reply bytes not yet sent.
     #[inline]
     pub fn let_others(&mut self, account: &BufferBudget, unsent_len: usize) {
         if self.is_first && self.is_served && unsent_len <= FREE_LEN_MAX {
@@ -243,24 +247,27 @@ impl Session {
         }
     }
 
-    /// Notes that it waits for others to hold less; whether that is in vain, and it is to be given up.
+    /// Records that the connection is waiting for the buffer budget. Returns whether the wait has
+    /// timed out, in which case the caller must abort the request.
     pub fn waits_in_vain(&mut self, node: &NodeState, now: Now) -> bool {
         node.held.is_in_vain(&mut self.awaits_room, now.instant)
     }
 
-    /// Whether it waits for others to hold less.
+    /// Returns whether the connection is waiting for the buffer budget.
     #[must_use]
     pub fn awaits_room(&self) -> bool {
         self.awaits_room.is_some()
     }
 
-    /// Whether its requests wait for the end of a `CLIENT PAUSE`; it is to be read again when that may be over.
+    /// Returns whether execution is suspended, for example by `CLIENT PAUSE`. The caller must add
+    /// the connection to a batch again when the pause may have ended.
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.is_paused
     }
 
-    /// Whether a command of it waits that is not to be ended now: nothing is to be done with what it sends.
+    /// Returns whether a command is still blocked at `now`. Further input must not be processed
+    /// until it ends.
     #[must_use]
     pub fn is_waiting(&self, node: &NodeState, now: Now) -> bool {
         let ProtocolState::Resp(RespSession { wait: Some(wait), record, .. }) = &self.speaks else {
@@ -271,7 +278,7 @@ impl Session {
             && !node.process.is_draining.load(Ordering::Relaxed)
     }
 
-    /// When the command that waits is to be ended, if it has a time.
+    /// Returns the deadline of the blocked command, if it has one.
     #[must_use]
     pub fn wait_end(&self) -> Option<Instant> {
         match &self.speaks {
@@ -280,13 +287,13 @@ impl Session {
         }
     }
 
-    /// Whether a command of it waits, ended or not.
+    /// Returns whether there is a blocked command, even one whose wait is over.
     #[must_use]
     pub fn has_wait(&self) -> bool {
         matches!(&self.speaks, ProtocolState::Resp(resp) if resp.wait.is_some())
     }
 
-    /// Whether it waits for nothing but bytes of its next request, of which none has been received.
+    /// Returns whether the session has no pending work and no bytes of its next request.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.fate == Disposition::Open
@@ -299,32 +306,34 @@ impl Session {
             && !self.awaits_room()
     }
 
-    /// Whether no part of a request has been received.
+    /// Returns whether no bytes of a request are buffered.
     #[must_use]
     pub fn is_between_requests(&self) -> bool {
         self.leftover.is_empty()
     }
 
-    /// How many turns had a whole request of it; begins again after the greatest number.
+    /// Returns a wrapping count of the batches that contained a complete request of this
+    /// connection.
     #[must_use]
     pub fn turns_served(&self) -> u32 {
         self.turns_served
     }
 
-    /// The bytes of the request that has not come whole.
+    /// Returns the number of bytes received for the incomplete request.
     #[must_use]
     pub fn received_len(&self) -> usize {
         let incoming = self.incoming.as_ref().map_or(0, |incoming| incoming.received_len());
         self.leftover.len() + incoming
     }
 
-    /// Takes the bytes that were received and belong to no executed request.
+    /// Removes and returns the input that was received but not executed.
     #[must_use]
     pub fn take_leftover(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.leftover)
     }
 
-    /// Counts a turn that had a whole request of it, and has others know what it did.
+    /// Counts a batch that contained a complete request, and publishes the session's state to the
+    /// client registry.
     pub(crate) fn note_turn(&mut self, now: Now) {
         self.turns_served = self.turns_served.wrapping_add(1);
         if let ProtocolState::Resp(resp) = &self.speaks {
@@ -332,7 +341,7 @@ impl Session {
         }
     }
 
-    /// Has others know what it holds of requests.
+    /// Publishes the session's input buffer usage to the client registry.
     pub(crate) fn tell_held(&self, node: &NodeState) {
         let ProtocolState::Resp(resp) = &self.speaks else { return };
         let (len, room) = (self.leftover.len(), self.leftover.capacity());
@@ -345,8 +354,8 @@ impl Session {
         node.clients.note_buffers(len, 0);
     }
 
-    /// Gives up a request that comes too slowly, or waits for room in vain: appends what its client is told, if it is to be
-    /// told anything.
+    /// Aborts a request that arrives too slowly or has timed out waiting for the buffer budget.
+    /// Marks the connection for closing and appends an error, unless replies are turned off.
     pub fn give_up(&mut self, node: &NodeState, out: &mut Output) {
         self.fate = Disposition::Close;
         let is_crowded = self.awaits_room();
@@ -362,7 +371,7 @@ impl Session {
         }
     }
 
-    /// The record of a RESP client.
+    /// Returns the client record, or `None` for an HTTP session.
     #[must_use]
     pub fn record(&self) -> Option<&Arc<ClientRecord>> {
         match &self.speaks {
@@ -371,7 +380,8 @@ impl Session {
         }
     }
 
-    /// Ends it: what it holds in the shards is given back. To be called once, before it is dropped.
+    /// Releases the session's watches and its share of the buffer budget. Call it exactly once,
+    /// before dropping the session.
     pub fn end<C: ShardLocks>(&mut self, cells: &C, node: &NodeState) {
         node.held.change(std::mem::take(&mut self.held), 0);
         self.is_served = true;

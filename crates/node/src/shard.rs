@@ -1,7 +1,9 @@
-//! One shard of memory with the state of its slots, so that data and its order can never part.
+//! One shard of the store together with the ordering state of its slots, so that the two cannot
+//! diverge.
 //!
-//! A [`ShardState`] executes what is asked of its keys and stamps every change with the slot's next version. It is
-//! `&mut self` for changes and `&self` for look-ups; the edge puts a lock around it, the simulator nothing.
+//! A [`ShardState`] executes operations on its keys and stamps every change with the slot's next
+//! version. Changes take `&mut self` and lookups take `&self`. The server wraps it in a lock, and
+//! the simulator needs none.
 //!
 //! Invariant: the version of a slot never decreases.
 
@@ -37,18 +39,18 @@ use crate::shard::invalidation::Marks;
 use crate::shard::watch::Watches;
 use replicated::Copied;
 
-/// A key with what is computed from it once per request.
+/// A key with its slot and hash, which are computed once per request.
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
-    /// The namespace it is in.
+    /// The key's namespace.
     pub namespace: NamespaceId,
-    /// Its bytes.
+    /// The key itself.
     pub bytes: &'a [u8],
-    /// Its slot and hash.
+    /// The key's slot and hash.
     pub at: KeyHash,
 }
 
-/// One shard and its slots.
+/// One shard of the store and the state of its slots.
 #[derive(Debug)]
 pub struct ShardState {
     idx: usize,
@@ -56,41 +58,44 @@ pub struct ShardState {
     log: CellLog,
 }
 
-/// The order of the changes of one shard's slots.
+/// Assigns versions to the changes in one shard, and passes the changes to replication and
+/// observers.
 #[derive(Debug)]
 struct CellLog {
-    /// The slot's clock at the present call, in microseconds since 1970.
+    /// Wall clock time of the current call, in Unix microseconds.
     micros: u64,
-    /// The last version of each slot of this shard; index: slot number / shards.
+    /// The latest version of each slot in this shard, indexed by slot number divided by the shard
+    /// count.
     versions: Box<[Version]>,
-    /// The number of shards, as a power of two.
+    /// Base-2 logarithm of the shard count.
     shards_log2: u32,
     removed: Removed,
     seed: HashSeed,
     watches: Watches,
     leases: Leases,
-    /// What was changed lately; `None`: nobody asks.
+    /// Recent changes for near cache invalidation, or `None` if no client is requesting them.
     marks: Option<Box<Marks>>,
     order: Order,
 }
 
-/// Where the place of a change in its slot's order comes from.
+/// Determines where the version of a change comes from.
 #[derive(Debug)]
 enum Order {
-    /// From here, and nobody else needs to know of it: a node alone.
+    /// A standalone node assigns versions locally and replicates nothing.
     Alone,
-    /// From here, for the slots that this member is primary of; their other copies are told.
+    /// This member assigns versions for the slots of which it is the primary, and replicates the
+    /// changes to their backups.
     Copied(Box<Copied>),
-    /// From another member: what is changed now is an operation of that member's.
+    /// An operation from another member is being applied with this version.
     Applied(Version),
 }
 
-/// Entries that left a shard other than by a client's wish.
+/// Counts of entries that a shard removed without a client request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Removed {
-    /// Entries whose time was over.
+    /// Number of entries that expired.
     pub expired: u64,
-    /// Entries that had to make room.
+    /// Number of entries that were evicted to free memory.
     pub evicted: u64,
 }
 
@@ -119,7 +124,8 @@ impl Log for CellLog {
             Order::Copied(copied) => copied.clock_of(slot, self.micros),
             Order::Applied(version) => {
                 let version = *version;
-                // Who watches here has read what another member has changed since. What ends a lease is said by the operation.
+                // A change from another primary also invalidates local watches. Fill leases are
+                // ended by the replicated operation itself.
                 if !self.watches.is_empty() {
                     self.tell_watches(namespace, slot, &change);
                 }
@@ -149,7 +155,8 @@ impl Log for CellLog {
     #[inline]
     fn may_remove(&self, slot: Slot) -> bool {
         match &self.order {
-            // A node alone is the serving primary of every slot and has nobody to wait for.
+            // A standalone node is the serving primary of every slot and has no backups to wait
+            // for.
             Order::Alone => true,
             Order::Copied(copied) => copied.may_remove(slot),
             Order::Applied(_) => false,
@@ -166,7 +173,7 @@ impl Log for CellLog {
 }
 
 impl CellLog {
-    /// Notes the time of a call.
+    /// Records the time of the current call.
     #[inline]
     fn begin(&mut self, now: Now) {
         self.micros = now.unix_micros;
@@ -175,7 +182,7 @@ impl CellLog {
         }
     }
 
-    /// What the clock of `slot` says at `now`.
+    /// Returns the time on the clock of `slot` at `now`.
     #[inline]
     fn clock(&self, slot: Slot, now: Now) -> UnixTime {
         match &self.order {
@@ -184,7 +191,7 @@ impl CellLog {
         }
     }
 
-    /// `now` with the wall clock of `slot`.
+    /// Returns `now` with its wall clock time replaced by that of `slot`.
     #[inline]
     fn now_of(&self, slot: Slot, now: Now) -> Now {
         match &self.order {
@@ -195,7 +202,7 @@ impl CellLog {
         }
     }
 
-    /// Tells those who watch the changed key.
+    /// Reports a change to the watches of the affected keys.
     #[cold]
     fn tell_watches(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         match change {
@@ -209,7 +216,7 @@ impl CellLog {
         }
     }
 
-    /// Ends the leases of what a client has written or deleted.
+    /// Ends the fill leases of keys that a client has written or deleted.
     #[cold]
     fn end_leases(&mut self, namespace: NamespaceId, slot: Slot, change: &Change<'_>) {
         match change {
@@ -223,7 +230,7 @@ impl CellLog {
 }
 
 impl ShardState {
-    /// Shard `idx` of a node whose engine has this geometry, with nothing in it.
+    /// Creates the empty shard `idx` of a store with the given geometry.
     #[must_use]
     pub fn new(idx: usize, geometry: &Geometry, seed: HashSeed, budget: &Arc<Budget>) -> Self {
         let slots = usize::from(SLOTS) / geometry.shards;
@@ -244,14 +251,15 @@ impl ShardState {
         }
     }
 
-    /// Whether nobody else has, or is told of, what is in this shard.
+    /// Returns whether the shard is standalone, that is, not replicated.
     #[inline]
     #[must_use]
     pub fn is_alone(&self) -> bool {
         matches!(self.log.order, Order::Alone)
     }
 
-    /// Whether this member answers for what is in `slot`; other members' slots may have their copies here.
+    /// Returns whether this member is the primary of `slot`. The shard may also hold backups of
+    /// other members' slots.
     #[inline]
     #[must_use]
     pub fn is_ours(&self, slot: Slot) -> bool {
@@ -262,7 +270,8 @@ impl ShardState {
         }
     }
 
-    /// The entries of a namespace that this member answers for, expired ones that have not been reclaimed yet included.
+    /// Returns the number of entries of `namespace` in the slots for which this member is the
+    /// primary. The count includes expired entries that have not been reclaimed.
     #[must_use]
     pub fn entries(&self, namespace: NamespaceId) -> u64 {
         if self.is_alone() {
@@ -272,7 +281,8 @@ impl ShardState {
         ours.map(|slot| self.shard.slot_stats(namespace, slot).entries).sum()
     }
 
-    /// Those of them that have a deadline: an estimate where copies of other members' entries are among them.
+    /// Returns expiry statistics for the entries that [`Self::entries`] counts. They are an
+    /// estimate if the shard also holds backups.
     #[must_use]
     pub fn expiring(&self, namespace: NamespaceId) -> Expiring {
         let all = self.shard.expiring(namespace);
@@ -282,7 +292,7 @@ impl ShardState {
         all.part(self.entries(namespace), self.shard.space_stats(namespace).entries)
     }
 
-    /// The slots of this shard, in ascending order.
+    /// Returns the slots of this shard in ascending order.
     pub fn slots(&self) -> impl Iterator<Item = Slot> + use<> {
         let (first, shards_log2) = (self.idx, self.log.shards_log2);
         (first..usize::from(SLOTS)).step_by(1 << shards_log2).filter_map(|number| {
@@ -291,57 +301,60 @@ impl ShardState {
         })
     }
 
-    /// The engine's part, for look-ups, scans and statistics.
+    /// Returns the underlying store, for lookups, scans and statistics.
     #[inline]
     #[must_use]
     pub fn shard(&self) -> &Shard {
         &self.shard
     }
 
-    /// The engine's part, for settings that change nothing in the order (quotas, limits).
+    /// Returns the underlying store, for settings that are not ordered operations (quotas and
+    /// limits).
     pub fn shard_mut(&mut self) -> &mut Shard {
         &mut self.shard
     }
 
-    /// What left this shard on its own since the start.
+    /// Returns the counts of expired and evicted entries since startup.
     #[must_use]
     pub fn removed(&self) -> Removed {
         self.log.removed
     }
 
-    /// What the clock of `slot` says at `now`: what deadlines of its entries are counted from.
+    /// Returns the time on the clock of `slot` at `now`. The deadlines of the slot's entries refer
+    /// to this clock.
     #[inline]
     #[must_use]
     pub fn clock(&self, slot: Slot, now: Now) -> UnixTime {
         self.log.clock(slot, now)
     }
 
-    /// When an entry of `slot` ends that is to live for `ttl` from `now` on; `None`: it has no end.
+    /// Returns the deadline of an entry in `slot` that lives for `ttl` from `now`, or `None` if
+    /// there is no `ttl`.
     #[inline]
     #[must_use]
     pub fn end_after(&self, ttl: Option<Duration>, slot: Slot, now: Now) -> Option<UnixTime> {
         ttl.map(|ttl| self.clock(slot, now).after(ttl))
     }
 
-    /// Looks `key` up and counts a hit for its place in memory.
+    /// Looks up `key` and counts a hit for the eviction policy.
     #[inline]
     #[must_use]
     pub fn lookup(&self, key: Key<'_>, now: Now) -> Lookup<'_> {
         self.shard.lookup(key.namespace, key.bytes, key.at, self.log.clock(key.at.slot, now))
     }
 
-    /// Looks `key` up as one who only wants to know: no hit is counted.
+    /// Looks up `key` without counting a hit.
     #[inline]
     #[must_use]
     pub fn peek(&self, key: Key<'_>, now: Now) -> Lookup<'_> {
         self.shard.peek(key.namespace, key.bytes, key.at, self.log.clock(key.at.slot, now))
     }
 
-    /// Reads and changes `key` in one step; see [`Shard::update`].
+    /// Reads and updates `key` atomically. See [`Shard::update`].
     ///
     /// # Errors
     ///
-    /// [`UpdateError`]: no room, or over a limit.
+    /// [`UpdateError`] if memory is exhausted or a limit is exceeded.
     #[inline]
     pub fn update<'v>(
         &mut self,
@@ -351,7 +364,8 @@ impl ShardState {
     ) -> Result<Outcome, UpdateError> {
         self.log.begin(now);
         let (mut is_delete, mut is_refused) = (false, false);
-        // What is not evicted must fit where its copies are, before it is told to be there.
+        // An entry that cannot be evicted must also fit on the backups, so reject it while one of
+        // them is short of memory.
         let is_short = matches!(&self.log.order, Order::Copied(copied)
             if !self.shard.evicts(key.namespace) && copied.is_short_of_room(key.at.slot));
         let decide = |old: Option<EntryRef<'_>>| {
@@ -371,14 +385,16 @@ impl ShardState {
         {
             copied.note_crowded();
         }
-        // Also of a key that is missing: whoever is filling it has read what is deleted now, and may be filling it elsewhere.
+        // Deleting a missing key must also end its fill lease, on every replica. The lease holder
+        // has loaded data that is now stale and may complete the fill on another node.
         if is_delete && !self.log.leases.is_empty() && self.log.leases.end(key.namespace, at.hash) {
             self.log.append(key.namespace, at.slot, Change::Delete { key: bytes });
         }
         outcome
     }
 
-    /// Looks `key` up and counts a hit, if what is there can be told at once: see [`ShardState::finish`].
+    /// Looks up `key` and counts a hit if the read can be served immediately. See
+    /// [`ShardState::finish`].
     #[inline]
     #[must_use]
     pub fn tell(&self, key: Key<'_>, now: Now) -> Option<Lookup<'_>> {
@@ -398,23 +414,24 @@ impl ShardState {
         self.finish(&probe, key.bytes, now)
     }
 
-    /// What a probe has found, if it can be told at once: `None` when another member has to be asked, or a commit is waited
-    /// for.
+    /// Completes the lookup that `probe` started. Returns `None` if the read must go to another
+    /// member or wait for a commit.
     #[inline]
     #[must_use]
     pub fn finish(&self, probe: &Probe, key: &[u8], now: Now) -> Option<Lookup<'_>> {
         Some(self.shard.finish(probe, key, self.read_clock(probe, now)?))
     }
 
-    /// The value that a probe has found, if it can be told at once and no more has to be looked at ([`ShardState::finish`]);
-    /// that counts as a hit.
+    /// Fast path of [`ShardState::finish`]: returns the value and counts a hit if the read can be
+    /// served immediately and needs no further checks.
     #[inline(always)]
     #[must_use]
     pub fn finish_plain(&self, probe: &Probe, key: &[u8], now: Now) -> Option<&[u8]> {
         self.shard.finish_plain(probe, key, self.read_clock(probe, now)?)
     }
 
-    /// The time that a read of what was probed is done at; `None` when it cannot be answered at once.
+    /// Returns the time at which to evaluate a read of the probed key, or `None` if the read cannot
+    /// be served immediately.
     #[inline(always)]
     fn read_clock(&self, probe: &Probe, now: Now) -> Option<UnixTime> {
         match &self.log.order {
@@ -428,7 +445,7 @@ impl ShardState {
         }
     }
 
-    /// Writes plain bytes without deadlines over the entry that was probed; see [`Shard::replace`].
+    /// Overwrites the probed entry with a plain value without deadlines. See [`Shard::replace`].
     #[inline]
     pub fn replace(
         &mut self,
@@ -441,7 +458,8 @@ impl ShardState {
         self.shard.replace(probe, (key.namespace, key.bytes), value, &mut self.log)
     }
 
-    /// Gives the lease to fill `key` to the caller, for `within`, unless somebody has it.
+    /// Grants the fill lease for `key` to the caller for the duration `within`, unless another
+    /// client holds it.
     pub fn claim_lease(
         &mut self,
         key: Key<'_>,
@@ -458,18 +476,19 @@ impl ShardState {
         claim
     }
 
-    /// Ends the lease to fill `key` under `number`, if there is one: its holder will not fill it.
+    /// Releases fill lease `number` for `key`, if it exists, because its holder will not fill the
+    /// key.
     pub fn give_back_lease(&mut self, key: Key<'_>, number: u64, now: Now) {
         self.log.begin(now);
         let now = self.log.now_of(key.at.slot, now);
         let place = (key.namespace, key.at);
         let Ok(ttl) = self.log.leases.terms(place, number, now) else { return };
         self.log.leases.end(key.namespace, key.at.hash);
-        // To the other copies it is one whose time is over.
+        // Replicate the release as a lease that has already expired.
         self.order_lease(key, Grant { number, end: UnixTime(0), ttl }, now);
     }
 
-    /// Takes a lease into its slot's order.
+    /// Appends a fill lease to its slot's replication log.
     fn order_lease(&mut self, key: Key<'_>, grant: Grant, now: Now) {
         let version = self.log.versions[key.at.slot.index() >> self.log.shards_log2].0;
         let stamp = Stamp { clock_us: now.unix_micros, version };
@@ -478,11 +497,11 @@ impl ShardState {
         }
     }
 
-    /// The time to live that a fill of `key` under lease `number` gets when it names none.
+    /// Returns the default time to live for a fill of `key` under lease `number`.
     ///
     /// # Errors
     ///
-    /// When the lease has ended.
+    /// [`LeaseLost`] if the lease has ended.
     pub fn lease_terms(
         &self,
         key: Key<'_>,
@@ -493,19 +512,19 @@ impl ShardState {
         self.log.leases.terms((key.namespace, key.at), number, now)
     }
 
-    /// Has `waker` woken when the lease of `key` ends otherwise than by its time; when to ask again in any case. `None`:
-    /// there is no lease.
+    /// Registers `waker` to be woken if the fill lease for `key` ends before it expires. Returns
+    /// the time at which the caller must check again regardless, or `None` if there is no lease.
     pub fn await_lease(&mut self, key: Key<'_>, now: Now, waker: &Waker) -> Option<UnixTime> {
         let now = self.log.now_of(key.at.slot, now);
         self.log.leases.wait((key.namespace, key.at), now, waker)
     }
 
-    /// Says what a namespace may take in this shard, in bytes, and whether its entries may be evicted. Whether it is
-    /// within that already; while it is not, call again.
+    /// Sets a namespace's quota in this shard, in bytes, and whether its entries can be evicted.
+    /// Returns whether the namespace is within the quota. Call it again until it is.
     ///
     /// # Errors
     ///
-    /// [`UpdateError`]: there is no room for its bookkeeping.
+    /// [`UpdateError`] if there is no memory for the namespace's bookkeeping.
     pub fn configure(
         &mut self,
         namespace: NamespaceId,
@@ -517,7 +536,7 @@ impl ShardState {
         self.shard.configure(namespace, quota, is_evicted, now.unix(), &mut self.log)
     }
 
-    /// Takes everything of a namespace out of this shard.
+    /// Removes all entries and fill leases of a namespace from this shard.
     pub fn drop_namespace(&mut self, namespace: NamespaceId) {
         self.log.leases.end_namespace(namespace);
         if let Some(marks) = &mut self.log.marks {
@@ -526,17 +545,17 @@ impl ShardState {
         self.shard.drop_space(namespace);
     }
 
-    /// Takes out what is of none of the namespaces that `has` knows.
+    /// Drops every namespace for which `has` returns false.
     pub fn drop_unknown(&mut self, has: impl Fn(NamespaceId) -> bool) {
         let unknown: Vec<_> = self.shard.namespaces().filter(|&id| !has(id)).collect();
         unknown.into_iter().for_each(|id| self.drop_namespace(id));
     }
 
-    /// Makes room for a value of `len` bytes of `namespace`; see [`Shard::begin_large`].
+    /// Allocates pages for a value of `len` bytes in `namespace`. See [`Shard::begin_large`].
     ///
     /// # Errors
     ///
-    /// [`UpdateError`]: no room, or over the limit.
+    /// [`UpdateError`] if memory is exhausted or the value is too large.
     pub fn begin_large(
         &mut self,
         namespace: NamespaceId,
@@ -547,11 +566,12 @@ impl ShardState {
         self.shard.begin_large(namespace, (len, coming), now.unix(), &mut self.log)
     }
 
-    /// Makes room for at least `len` bytes of a value, more than were announced; see [`Shard::grow_large`].
+    /// Grows the allocation of a large value to at least `len` bytes. See [`Shard::grow_large`].
     ///
     /// # Errors
     ///
-    /// [`UpdateError`]: no room, or over the limit; the writer is as it was.
+    /// [`UpdateError`] if memory is exhausted or the value is too large. The writer is then
+    /// unchanged.
     pub fn grow_large(
         &mut self,
         namespace: NamespaceId,
@@ -563,13 +583,14 @@ impl ShardState {
         self.shard.grow_large(namespace, writer, (len, coming), now.unix(), &mut self.log)
     }
 
-    /// Removes all entries of a slot of `namespace` at once.
+    /// Atomically removes all entries of `namespace` in `slot`.
     pub fn clear(&mut self, namespace: NamespaceId, slot: Slot, now: Now) {
         self.log.begin(now);
         self.shard.clear(namespace, slot, &mut self.log);
     }
 
-    /// Whether there is anything of a slot in a namespace that clearing it would end: entries, or leases to fill a key.
+    /// Returns whether `slot` has entries or fill leases in `namespace`, so that clearing it would
+    /// have an effect.
     #[must_use]
     pub fn is_used(&self, namespace: NamespaceId, slot: Slot) -> bool {
         self.shard.slot_stats(namespace, slot).entries > 0
@@ -577,33 +598,35 @@ impl ShardState {
                 && self.log.leases.of_slot(slot).any(|(of, ..)| of == namespace)
     }
 
-    /// Whether somebody has a lease to fill a key of a namespace.
+    /// Returns whether any key in `namespace` has a fill lease.
     #[must_use]
     pub fn is_filled(&self, namespace: NamespaceId) -> bool {
         self.log.leases.has(namespace)
     }
 
-    /// Removes `key` if its time is over, so that "expired" is an operation in the slot's order before anybody is
-    /// told of it.
+    /// Removes `key` if it has expired, so that the expiry is an ordered operation of the slot
+    /// before any client observes it.
     pub fn reap(&mut self, key: Key<'_>, now: Now) {
         let kept = self.update(key, now, |_| Decision::Keep);
         assert!(kept.is_ok(), "keeping needs no room");
     }
 
-    /// Makes room for this shard's next write by evicting one segment of its own; false when nothing could go.
+    /// Evicts one of this shard's segments to free memory for its own next write. Returns false if
+    /// nothing could be evicted.
     pub fn make_room(&mut self, now: Now) -> bool {
         self.log.begin(now);
         self.shard.make_room(now.unix(), &mut self.log)
     }
 
-    /// Makes room for other shards by evicting one segment of this one; false when nothing could go.
+    /// Evicts one of this shard's segments to free memory for other shards. Returns false if
+    /// nothing could be evicted.
     pub fn evict_one(&mut self, now: Now) -> bool {
         self.log.begin(now);
         self.shard.evict_one(now.unix(), &mut self.log)
     }
 
-    /// Reclaims what expired and what is detached; bounded by `items_max`. To be called every 100 ms, and again at
-    /// once while it says that more is left.
+    /// Reclaims up to `items_max` expired or detached items. Call it every 100 ms, and again
+    /// immediately while the result reports remaining work.
     pub fn tick(&mut self, now: Now, items_max: u64) -> Tick {
         self.log.begin(now);
         self.log.leases.tick(now);
@@ -612,11 +635,11 @@ impl ShardState {
         self.shard.tick(now.unix(), &mut self.log, items_max)
     }
 
-    /// Checks what must always hold.
+    /// Checks the shard's invariants.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// If an invariant is violated.
     pub fn check_invariants(&self) {
         self.shard.check_invariants();
     }

@@ -1,4 +1,5 @@
-//! What all sessions of a node share and none of them changes, beside a few settings and gauges.
+//! State that all sessions of a node share. Sessions only read it, apart from a few settings and
+//! gauges.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, PoisonError, RwLock};
@@ -17,33 +18,34 @@ use crate::namespaces::Namespaces;
 use crate::shard::content_types::ContentTypes;
 use crate::stats::Stats;
 
-/// The node as its sessions see it.
+/// The node-wide state that sessions use.
 #[derive(Debug)]
 pub struct NodeState {
-    /// The node's name; `Ringhold-Node` in HTTP answers.
+    /// The node's name, sent as `Ringhold-Node` in HTTP responses.
     pub name: String,
-    /// The fields that every HTTP answer carries, each with its line break: [`http_fields`].
+    /// The header lines that every HTTP response carries, each with its line break. See
+    /// [`http_fields`].
     pub http_fields: String,
-    /// 40 hexadecimal digits that no other run of a node has: `run_id` of `INFO`.
+    /// 40 hexadecimal digits that identify this run of the node, reported as `run_id` by `INFO`.
     pub run_id: String,
     /// When the node started.
     pub started: Now,
-    /// The port of the first RESP listener; 0 when there is none.
+    /// The port of the first RESP listener, or 0 if there is none.
     pub resp_port: u16,
     /// The number of workers.
     pub workers: usize,
     /// The seed of the key hash.
     pub hash_seed: HashSeed,
-    /// How the engine is divided.
+    /// The layout of the store.
     pub geometry: Geometry,
-    /// The account of the memory.
+    /// The store's memory budget.
     pub budget: Arc<Budget>,
-    /// What clients must prove.
+    /// The passwords that clients authenticate with.
     pub passwords: Passwords,
-    /// The names by which a client may address this node in `Host`, in lower case, beside IP addresses and
+    /// Lowercase names that are accepted in the `Host` header, in addition to IP addresses and
     /// `localhost`.
     pub server_names: Vec<String>,
-    /// RESP commands that are answered as unknown.
+    /// RESP commands that are rejected as unknown.
     pub disabled_commands: Disabled,
     /// The namespaces.
     pub namespaces: Namespaces,
@@ -53,21 +55,22 @@ pub struct NodeState {
     pub tunables: Tunables,
     /// The RESP clients.
     pub clients: Clients,
-    /// What connections hold of incomplete requests.
+    /// Limit on the memory that connections use for buffering.
     pub held: BufferBudget,
-    /// The counters.
+    /// Statistics counters.
     pub stats: Stats,
-    /// What requests cost, by slot.
+    /// The cost of requests, per slot.
     pub load: Load,
-    /// What takes a while, and the edge does.
+    /// Long-running operations, which the I/O layer executes.
     pub operations: Operations,
-    /// What the edge measures of the process.
+    /// Process statistics, which the I/O layer measures.
     pub process: Process,
-    /// The cluster as this node knows it.
+    /// This node's latest view of the cluster.
     pub newest: Newest,
 }
 
-/// The newest view of the cluster, for those who tell of it. What is served is decided by the shards' own.
+/// The latest view of the cluster, for reporting. Whether a request is served depends on each
+/// shard's own view.
 #[derive(Debug, Default)]
 pub struct Newest {
     view: RwLock<Option<Arc<View>>>,
@@ -75,20 +78,21 @@ pub struct Newest {
 }
 
 impl Newest {
-    /// The view; `None` while the node is no member.
+    /// Returns the view, or `None` while the node is not a member.
     #[must_use]
     pub fn get(&self) -> Option<Arc<View>> {
         self.view.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// The index of its map; 0 while the node is no member.
+    /// Returns the index of the view's map, or 0 while the node is not a member.
     #[inline]
     #[must_use]
     pub fn idx(&self) -> u64 {
         self.idx.load(Ordering::Relaxed)
     }
 
-    /// How many other nodes have each write that is acknowledged, of the slot that has the fewest copies.
+    /// Returns the smallest number of in-sync backups of any slot. Every acknowledged write is on
+    /// that many other nodes.
     #[must_use]
     pub fn backups(&self) -> i64 {
         let view = self.get();
@@ -97,18 +101,19 @@ impl Newest {
         i64::try_from(copies).unwrap_or(i64::MAX).saturating_sub(1).max(0)
     }
 
-    /// Puts a newer one in its place.
+    /// Replaces the view with a newer one.
     pub fn set(&self, view: Arc<View>) {
         self.idx.store(view.map.idx.0, Ordering::Relaxed);
         *self.view.write().unwrap_or_else(PoisonError::into_inner) = Some(view);
     }
 }
 
-/// The operations that the edge has under way, for `CLUSTER OPERATIONS`.
+/// Access to the I/O layer's long-running operations, for `CLUSTER OPERATIONS`.
 #[derive(Default)]
 pub struct Operations(OnceLock<Teller>);
 
-/// Tells them, each as JSON, after the one of this id was cancelled; empty: none is.
+/// Callback that cancels the operation with the given id, unless the id is empty, and then returns
+/// every operation as JSON.
 type Teller = Box<dyn Fn(&str, Now) -> Vec<String> + Send + Sync>;
 
 impl std::fmt::Debug for Operations {
@@ -118,12 +123,13 @@ impl std::fmt::Debug for Operations {
 }
 
 impl Operations {
-    /// Says who tells them; once.
+    /// Sets the callback that cancels and lists operations. Only the first call has an effect.
     pub fn told_by(&self, teller: impl Fn(&str, Now) -> Vec<String> + Send + Sync + 'static) {
         drop(self.0.set(Box::new(teller)));
     }
 
-    /// Those there are, after the one of this id was cancelled; empty: none is.
+    /// Cancels the operation with id `cancelled`, unless it is empty, and returns every operation
+    /// as JSON.
     pub(crate) fn tell(&self, cancelled: &str, now: Now) -> Vec<String> {
         self.0.get().map_or_else(Vec::new, |teller| teller(cancelled, now))
     }
@@ -132,17 +138,19 @@ impl Operations {
 /// Settings that may change while the node runs.
 #[derive(Debug)]
 pub struct Tunables {
-    /// A connection without a request for so long is closed, in milliseconds; 0: never.
+    /// Time without a request after which a connection is closed, in milliseconds. 0 disables the
+    /// timeout.
     pub idle_timeout_ms: AtomicU64,
-    /// The most connections at a time.
+    /// Maximum number of concurrent connections.
     pub connections_max: AtomicUsize,
-    /// `maxmemory-samples` and `maxmemory-eviction-tenacity`, which say how Redis looks for what to evict. They are kept for
-    /// those who set and read them, and change nothing here: eviction samples nothing.
+    /// The Redis settings `maxmemory-samples` and `maxmemory-eviction-tenacity`. They are stored so
+    /// that clients can set and read them, but have no effect, because eviction does not use
+    /// sampling.
     pub eviction_hints: [AtomicU64; 2],
 }
 
 impl Tunables {
-    /// Those that are set at start: see the fields.
+    /// Creates the settings with their startup values.
     #[must_use]
     pub fn new(idle_timeout_ms: u64, connections_max: usize) -> Self {
         Self {
@@ -153,41 +161,42 @@ impl Tunables {
     }
 }
 
-/// What the edge measures of the process, about once a second.
+/// Process statistics, which the I/O layer updates about once a second.
 #[derive(Debug, Default)]
 pub struct Process {
-    /// The resident memory, in bytes.
+    /// Resident memory, in bytes.
     pub rss_bytes: AtomicU64,
-    /// The greatest resident memory so far, in bytes.
+    /// Peak resident memory, in bytes.
     pub rss_peak_bytes: AtomicU64,
-    /// Time spent in user mode, in microseconds.
+    /// CPU time in user mode, in microseconds.
     pub cpu_user_us: AtomicU64,
-    /// Time spent in the kernel, in microseconds.
+    /// CPU time in the kernel, in microseconds.
     pub cpu_system_us: AtomicU64,
-    /// The connections there are, of all protocols.
+    /// Number of open connections of all protocols.
     pub connections: AtomicUsize,
-    /// The memory of the machine, in bytes.
+    /// Total memory of the machine, in bytes.
     pub machine_bytes: AtomicU64,
-    /// What its workers can use of the machine, in thousandths of a processor.
+    /// CPU capacity available to the workers, in thousandths of a CPU.
     pub capacity: AtomicU32,
-    /// The process's number.
+    /// The process id.
     pub id: AtomicU64,
-    /// Whether the node will stop soon: each HTTP connection ends with its next answer, and says so.
+    /// Whether the node will stop soon. Each HTTP connection then closes after its next response,
+    /// with `Connection: close`.
     pub is_leaving: AtomicBool,
-    /// Whether the node has begun to stop.
+    /// Whether shutdown has begun.
     pub is_draining: AtomicBool,
 }
 
-/// A set of commands.
+/// A set of disabled commands.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Disabled([u64; COMMANDS.len().div_ceil(64)]);
 
 impl Disabled {
-    /// The commands of these names, in any case.
+    /// Builds the set from case-insensitive command names.
     ///
     /// # Errors
     ///
-    /// The first name of no command. Those of subcommands are none.
+    /// Returns the first name that is not a command. Subcommand names are not accepted.
     pub fn of(names: &[String]) -> Result<Self, &str> {
         let id_of = |name: &str| ringhold_wire::resp::table::find(name.as_bytes());
         names.iter().map(|name| name.trim()).try_fold(Self::default(), |Self(mut set), name| {
@@ -197,7 +206,7 @@ impl Disabled {
         })
     }
 
-    /// Whether the command is among them.
+    /// Returns whether the command is in the set.
     #[inline]
     #[must_use]
     pub fn has(&self, id: CommandId) -> bool {
@@ -206,8 +215,10 @@ impl Disabled {
     }
 }
 
-/// The fields that every HTTP answer on a key of a node of this name carries: who decided it, on which map, and that a
-/// stored page can never act as ours. Of the name only characters are kept that may stand in a field.
+/// Returns the header lines for every HTTP response about a key. They name the node that served the
+/// request, and keep browsers from running a stored page with this server's origin.
+///
+/// Characters of `name` that are not valid in a header are dropped.
 #[must_use]
 pub fn http_fields(name: &str) -> String {
     let name: String = name.chars().filter(|char| matches!(char, ' '..='~')).collect();
@@ -217,13 +228,13 @@ pub fn http_fields(name: &str) -> String {
 }
 
 impl NodeState {
-    /// How long the node has run.
+    /// Returns the time since the node started.
     #[must_use]
     pub fn uptime(&self, now: Now) -> Duration {
         now.instant.since(self.started.instant)
     }
 
-    /// The connections there are, of all protocols.
+    /// Returns the number of open connections of all protocols.
     #[must_use]
     pub fn connections(&self) -> usize {
         self.process.connections.load(Ordering::Relaxed)

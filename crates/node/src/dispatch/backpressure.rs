@@ -1,4 +1,5 @@
-//! What connections hold after a turn, and those that wait until others hold less ([`crate::buffer_budget`]).
+//! Charges connections to the [buffer budget](crate::buffer_budget) after a batch, and defers
+//! requests while the budget is full.
 
 use ringhold_types::time::Now;
 
@@ -9,8 +10,11 @@ use crate::session::{Disposition, ProtocolState, Session};
 use crate::state::NodeState;
 
 impl RequestBatch {
-    /// Has a request that finds no room for its answer wait: until others hold less, or it goes first. One that has waited
-    /// in vain is given up with its connection. One that has done a part goes on in the next turn.
+    /// Handles a request that was deferred because its reply does not fit the buffer budget.
+    ///
+    /// The request waits until the budget has capacity or the connection gets priority. If the wait
+    /// times out, the connection is closed. A partially executed request continues in the next
+    /// batch.
     pub(super) fn put_off(&mut self, session: &mut Session, node: &NodeState, now: Now) {
         let is_begun =
             matches!(&session.speaks, ProtocolState::Resp(resp) if resp.listing.is_some());
@@ -19,7 +23,8 @@ impl RequestBatch {
         } else if !session.waits_in_vain(node, now) {
             session.is_paused = true;
         } else if session.backlog.is_some() {
-            // Who reads replies in their order would take it for that of an earlier request.
+            // Earlier replies are pending, so the client would attribute an error to the wrong
+            // request.
             session.fate = Disposition::Close;
         } else {
             session.give_up(node, &mut self.output);
@@ -28,8 +33,11 @@ impl RequestBatch {
     }
 }
 
-/// Accounts for what the connection holds. Replies that wait cannot be made again: when even what is spared for them is used
-/// up, the connection closes. Answers of other members had room when they came.
+/// Charges the connection's buffered bytes to the buffer budget.
+///
+/// Queued local replies cannot be produced again, so the connection is closed if even the budget's
+/// reserve is used up. Replies from peers do not count toward closing, because they were admitted
+/// when they arrived.
 pub(super) fn charge(session: &mut Session, node: &NodeState) {
     let held = session.leftover.len()
         + match &session.speaks {

@@ -1,4 +1,4 @@
-//! The first pass: from bytes to requests.
+//! The first phase of a batch: decodes input bytes into requests.
 
 use std::ops::Range;
 
@@ -16,7 +16,8 @@ use crate::session::http::HttpSession;
 use crate::session::resp::RespSession;
 use crate::state::NodeState;
 
-/// Decodes the commands in `turn.input[bytes]`; where the first undecoded byte is.
+/// Decodes the RESP commands in the range `bytes` of the input. Returns the offset of the first
+/// undecoded byte.
 pub(super) fn decode_resp(
     turn: &mut RequestBatch,
     node: &NodeState,
@@ -82,8 +83,10 @@ pub(super) fn decode_resp(
     at
 }
 
-/// Decodes the commands that `bytes` of the input begin with as long as they repeat one before them; where the next byte is.
-/// Only commands with a key are remembered ([`push_resp`]), so each has one here.
+/// Decodes the leading commands in `bytes` that start like an earlier command of the session.
+/// Returns the offset after them.
+///
+/// Each of them has a key, because [`push_resp`] remembers only commands with a key.
 fn decode_repeated(
     turn: &mut RequestBatch,
     node: &NodeState,
@@ -107,12 +110,13 @@ fn decode_repeated(
     at
 }
 
-/// Whether a request was added to the first `before` on whose outcome it depends what may come next.
+/// Returns whether a request was added after the first `before` and may authenticate the client.
+/// Decoding must then stop, because the outcome determines the limits for further input.
 fn is_login(turn: &RequestBatch, before: usize) -> bool {
     turn.requests[before..].last().is_some_and(Request::may_authenticate)
 }
 
-/// Adds a command that begins at `start`; one without words is none.
+/// Adds the command that begins at offset `start`. An empty command is ignored.
 fn push_resp(
     turn: &mut RequestBatch,
     node: &NodeState,
@@ -135,19 +139,21 @@ fn push_resp(
     turn.requests.push(Request::new(start, what));
 }
 
-/// Whether a member may have made this command of another one ([`crate::routing::multi_step`]).
+/// Returns whether the command may be a step of a [multi-step command](crate::routing::multi_step)
+/// from a member. Such steps run even if the command is disabled.
 #[cold]
 fn is_of_round(id: CommandId, session: &RespSession) -> bool {
     session.record.is_of_node() && matches!(id, CommandId::Cluster | CommandId::Exists)
 }
 
-/// Where `key` belongs. One that is over the limit is no key: it has no memory to fetch, and its command is refused.
+/// Returns the slot and hash of `key`, or `None` if the key is too long. There is nothing to
+/// prefetch in that case, and the command will be rejected.
 #[inline(always)]
 fn key_hash(node: &NodeState, key: &[u8]) -> Option<KeyHash> {
     (key.len() <= KEY_LEN_MAX).then(|| node.hash_seed.key(key))
 }
 
-/// Adds a command whose words stand among the inline ones; one without words is none.
+/// Adds a command whose arguments are in the inline buffer. An empty command is ignored.
 fn push_inline(
     turn: &mut RequestBatch,
     node: &NodeState,
@@ -167,8 +173,10 @@ fn push_inline(
     turn.requests.push(Request::new(start, what));
 }
 
-/// Decodes the requests in `bytes` of the input; where the first undecoded byte is. The body of the first one may be
-/// apart: in the store's pages already.
+/// Decodes the HTTP requests in the range `bytes` of the input. Returns the offset of the first
+/// undecoded byte.
+///
+/// If `is_body_apart`, the body of the first request was already streamed into the store's pages.
 pub(super) fn decode_http(
     turn: &mut RequestBatch,
     node: &NodeState,
@@ -232,11 +240,13 @@ pub(super) fn decode_http(
     at
 }
 
-/// What a client says in the head of its last request.
+/// The header with which a client marks its last request.
 const CLOSE: &[u8] = b"Connection: close\r\n";
 
-/// Has the last request of a read be the last of its connection, as if its client had asked for that, wherever it is
-/// executed. `first` is the first request of the read; where the input ends now.
+/// Inserts `Connection: close` into the last request of a read, so that the connection closes after
+/// it no matter which node executes it.
+///
+/// `first` is the index of the read's first request. Returns the new end of the input.
 pub(super) fn end_with_last(
     turn: &mut RequestBatch,
     node: &NodeState,
@@ -267,7 +277,7 @@ pub(super) fn end_with_last(
         turn.input_len = new_end;
         return new_end;
     }
-    // With one field more it is over a limit.
+    // The extra header pushes the request over a limit, so restore the original.
     turn.input.copy_within(at + CLOSE.len()..new_end, at);
     turn.requests.truncate(before);
     session.decoder = Decoder::new();
@@ -275,8 +285,8 @@ pub(super) fn end_with_last(
     end
 }
 
-/// Adds the request that `bytes` of the input begin with, if it repeats the connection's last plain read; where the next
-/// begins.
+/// Adds the first request in `bytes` if it has the same form as the connection's last plain read.
+/// Returns the offset of the next request.
 #[inline]
 fn repeated(
     turn: &mut RequestBatch,
@@ -291,14 +301,15 @@ fn repeated(
     let key = node.hash_seed.key(&turn.input[head.clone()][repeated.key.clone()]);
     let plain = Some(Plain::read_of(repeated.key));
     let next = head.end;
-    // Only who was let in has had one remembered.
+    // Only authorized requests are remembered.
     let (is_keep_alive, is_let_in) = (true, true);
     let what = RequestKind::Http { head, body: next..next, key, plain, is_keep_alive, is_let_in };
     turn.requests.push(Request::new(start, what));
     Some(next)
 }
 
-/// Adds a refused request that `bytes` begin with; where the next one begins, `None` when its body is waited for.
+/// Adds the rejected request at the start of `bytes`. Returns the offset of the next request, or
+/// `None` if the body has to arrive first.
 fn push_refused(turn: &mut RequestBatch, refusal: Refusal, bytes: Range<usize>) -> Option<usize> {
     let Range { start, end } = bytes;
     let next = refusal.used.and_then(|used| start.checked_add(used));
@@ -309,7 +320,7 @@ fn push_refused(turn: &mut RequestBatch, refusal: Refusal, bytes: Range<usize>) 
     if is_awaited {
         return None;
     }
-    // A long body is not waited for: the answer goes out at once, and the connection closes.
+    // Do not wait for a long body: respond at once and close the connection.
     let next = next.filter(|next| *next <= end);
     let refusal = Refusal { used: refusal.used.filter(|_| next.is_some()), ..refusal };
     turn.requests.push(Request::new(start, RequestKind::HttpRefused(refusal)));

@@ -1,4 +1,4 @@
-//! The second pass: the requests of all connections are executed in order, block by block.
+//! The second phase of a batch: executes the requests of all connections in order, block by block.
 
 use std::ops::Range;
 
@@ -36,7 +36,7 @@ use crate::state::NodeState;
 use crate::stats::{CallId, Counter};
 
 impl RequestBatch {
-    /// Executes what was decoded, in order.
+    /// Executes the decoded requests in order.
     pub fn execute<C: ShardLocks>(
         &mut self,
         sessions: &mut impl Sessions,
@@ -57,7 +57,8 @@ impl RequestBatch {
             let from = (self.output.bytes.len(), self.output.inserts.len());
             self.handed_out = from;
             if let Some(with) = with.filter(|_| session.backlog.is_some()) {
-                // What waits for replies that have come goes on.
+                // First process the peer replies and commits that have arrived since the last
+                // batch.
                 self.keep_back(session, with);
             }
             if session.record().is_some_and(|record| record.is_killed()) {
@@ -71,7 +72,8 @@ impl RequestBatch {
                 session.awaits_room = None;
             }
             session.is_served |= consumed > read.bytes.start && !read.requests.is_empty();
-            // Room for a value that is coming in is made under a write lock: nobody may hold a lock before.
+            // Allocating pages for a large value takes a write lock, so release the block's read
+            // locks first.
             if session.fate == Disposition::Open && consumed < read.bytes.end {
                 block.release();
             }
@@ -104,7 +106,7 @@ impl RequestBatch {
         self.count(node);
     }
 
-    /// Executes the requests of one connection; where its first byte is that was not used.
+    /// Executes the requests of one connection. Returns the offset of its first unconsumed byte.
     fn execute_read<'c, C: ShardLocks>(
         &mut self,
         (read, session): (&ConnectionInput, &mut Session),
@@ -139,19 +141,21 @@ impl RequestBatch {
                 session.has_work = true;
                 break;
             }
-            // Anew after each request that may have begun the pause, or ended it.
+            // Check on every iteration, because the previous request may have started or ended a
+            // pause.
             let pause = node.clients.pause_at(now);
             if pause != Pause::Off && self.must_wait(idx, session, pause) {
                 consumed = self.requests[idx].start;
                 session.is_paused = true;
                 break;
             }
-            // A request that is measured is executed alone.
+            // A sampled request runs on its own, so that its cost can be measured.
             let run_end = self.run_end(idx..end, session, node);
             next = self.read_plainly(idx..run_end, session, block, (node, now, out_len_max));
             if next == idx {
                 block.release();
-                // In runs on a node alone: of a cluster's slots many are others', and who is asked twice takes the lock twice.
+                // Only a standalone node executes writes in runs. In a cluster many slots belong to
+                // other members, and retrying a write that ended a run would take its lock twice.
                 let rest = idx..if with.is_some() { idx + 1 } else { run_end };
                 let to = (read.connection, &mut *session);
                 next = self.write_plainly(rest, to, block, (cells, node, now, out_len_max));
@@ -185,30 +189,33 @@ impl RequestBatch {
         consumed
     }
 
-    /// The greatest length of the output, and the greatest effort, with which one more request of the next connection is executed.
+    /// Returns the output length and the amount of work above which the session executes no more
+    /// requests in this batch.
     fn limits(&self, session: &Session, node: &NodeState) -> (usize, u64) {
         if session.guest.is_some() {
-            // Its commands are one request, whose answer leaves whole: a transaction must come to its `EXEC`.
+            // The commands of a peer session form one request with one reply, and a transaction
+            // must reach its `EXEC`.
             return (usize::MAX, u64::MAX);
         }
         let answer_len_max = if node.held.is_full() { FREE_LEN_MAX } else { ANSWER_LEN_MAX };
         (self.output.bytes.len() + answer_len_max, self.effort.max(EFFORT_MAX))
     }
 
-    /// Adds what was counted to the node's.
+    /// Adds the batch's counters to the node's statistics.
     fn count(&mut self, node: &NodeState) {
         let inserted: usize = self.output.inserts.iter().map(|insert| insert.len).sum();
         self.counts.add(Counter::BytesOut, (self.output.bytes.len() + inserted) as u64);
         node.stats.take(self.worker, &mut self.counts);
     }
 
-    /// Where in the input what follows request `idx` of a read begins.
+    /// Returns the input offset just past request `idx` of `read`.
     pub(super) fn start_after(&self, idx: usize, read: &ConnectionInput) -> usize {
         let next = self.requests[..read.requests.end].get(idx + 1);
         next.map_or(read.decoded, |next| next.start)
     }
 
-    /// Answers the command of a session that waits, if it is to be ended now; whether it was.
+    /// Replies to the session's blocked command if its wait is over. Returns whether the wait is
+    /// over.
     fn end_wait(&mut self, session: &mut Session, node: &NodeState, now: Now) -> bool {
         if session.is_waiting(node, now) {
             return false;
@@ -222,7 +229,7 @@ impl RequestBatch {
         true
     }
 
-    /// Keeps what a connection sent beyond its executed requests.
+    /// Saves the unexecuted input of a connection for a later batch.
     fn keep_rest<C: ShardLocks>(
         &self,
         session: &mut Session,
@@ -236,7 +243,7 @@ impl RequestBatch {
         }
         let rest = &self.input[consumed..read.bytes.end];
         if is_interrupted {
-            // What was decoded beyond is decoded again.
+            // Requests that were decoded but not executed will be decoded again.
             session.forget_progress();
         } else if !session.awaits_value()
             && !session.is_paused
@@ -244,7 +251,7 @@ impl RequestBatch {
             && let Some((incoming, head)) =
                 begin_incoming(session, rest, self.value_len_max, (cells, node, now))
         {
-            // Values of the same command that have come stay before it.
+            // Keep the earlier large values of the same command in front of this one.
             let incoming = match session.incoming.take() {
                 Some(before) => incoming.after(*before),
                 None => incoming,
@@ -263,7 +270,7 @@ impl RequestBatch {
         session.leftover.extend_from_slice(rest);
     }
 
-    /// Whether a request waits for the end of a pause.
+    /// Returns whether `pause` applies to request `idx`.
     fn must_wait(&self, idx: usize, session: &Session, pause: Pause) -> bool {
         let (
             RequestKind::Resp { command: Some(id), args, is_inline, .. },
@@ -286,8 +293,9 @@ impl RequestBatch {
         }
     }
 
-    /// Answers the plain reads that `requests` begins with under the block's locks, as far as both go; the number of the
-    /// request after them. None is answered once the output has more than `out_len_max` bytes.
+    /// Executes the plain reads at the start of `requests` under the block's read locks. Stops at
+    /// the end of the block, or once the output exceeds `out_len_max` bytes. Returns the index of
+    /// the first request that was not executed.
     #[inline]
     fn read_plainly<C: ShardLocks>(
         &mut self,
@@ -297,7 +305,7 @@ impl RequestBatch {
         (node, now, out_len_max): (&NodeState, Now, usize),
     ) -> usize {
         let start = requests.start;
-        // What this connection sent before may have to be done elsewhere first.
+        // An earlier request of this connection may have to complete on another node first.
         if session.incoming.is_some()
             || session.backlog.as_deref().is_some_and(ReplyQueue::is_behind)
             || session.guest.is_some_and(|it| !self.held.is_empty() || it.loan == Loan::Wanted)
@@ -317,8 +325,10 @@ impl RequestBatch {
         }
     }
 
-    /// Answers the `GET`s that `requests` begins with; how many. A function of its own, so that its loop has the registers; what it
-    /// calls is `inline(always)` for the same reason (bench/record/2026-12-20-instructions-b.md).
+    /// Executes the `GET` commands at the start of `requests` and returns their number.
+    ///
+    /// The function is never inlined, so that its loop has all registers to itself. Its callees are
+    /// `inline(always)` for the same reason.
     #[inline(never)]
     fn read_gets<C: ShardLocks>(
         &mut self,
@@ -365,7 +375,7 @@ impl RequestBatch {
         done
     }
 
-    /// Answers request `idx` if it is a plain read over HTTP; what becomes of its connection then.
+    /// Executes request `idx` if it is a plain HTTP read, and returns the connection's disposition.
     #[inline]
     fn read_http<C: ShardLocks>(
         &mut self,
@@ -387,8 +397,9 @@ impl RequestBatch {
         http::answer_read(lookup, (plain, *at), (node, clock), counts, out)
     }
 
-    /// Executes the plain `SET`s that `requests` begins with, all of the block; the number of the request after them. None is
-    /// executed once the output has more than `out_len_max` bytes.
+    /// Executes the plain `SET` commands at the start of `requests`. Stops at the end of the block,
+    /// or once the output exceeds `out_len_max` bytes. Returns the index of the first request that
+    /// was not executed.
     #[inline]
     fn write_plainly<C: ShardLocks>(
         &mut self,
@@ -408,7 +419,8 @@ impl RequestBatch {
         next
     }
 
-    /// Executes a plain `SET`; false when the request is another.
+    /// Executes request `idx` if it is a plain `SET` that can run here at once. Returns whether it
+    /// did.
     #[inline]
     fn set<C: ShardLocks>(
         &mut self,
@@ -531,8 +543,9 @@ impl RequestBatch {
     }
 }
 
-/// The large value that the unexecuted bytes of a connection end in, given its pages, and what is kept of its request;
-/// `None` when there is none.
+/// Starts streaming the large value at the end of `rest`, the unexecuted input, into the store's
+/// pages. Returns the value and the request bytes to retain, or `None` if there is no value to
+/// stream.
 fn begin_incoming<C: ShardLocks>(
     session: &mut Session,
     rest: &[u8],
@@ -558,12 +571,12 @@ fn begin_incoming<C: ShardLocks>(
                 return None;
             }
             incoming.take(rest.get(awaited.start..).unwrap_or_default());
-            // The value is elsewhere: what is decoded when the rest is there has one of no bytes. What was decoded before it
-            // stays so.
+            // Substitute an empty value, so that the request can be decoded once the rest arrives.
+            // The decoder's progress on the earlier arguments stays valid.
             Some((incoming, [&rest[..awaited.line], b"$0\r\n"].concat()))
         }
         ProtocolState::Resp(_) => None,
-        // The body of its present request has come.
+        // The body of the current request has already been received.
         ProtocolState::Http(_) if session.incoming.is_some() => None,
         ProtocolState::Http(http) => {
             let request = http.decoder.decode(rest).ok().flatten()?;

@@ -1,4 +1,4 @@
-//! Requests that other members execute: what is asked of whom.
+//! Forwards requests to other members, or redirects Redis Cluster clients to them.
 
 use ringhold_cluster::map::view::View;
 use ringhold_cluster::replication::Ticket;
@@ -24,11 +24,13 @@ use crate::session::{Disposition, ProtocolState, Session};
 use crate::shard::access::ShardLocks;
 use crate::stats::Counter;
 
-/// So long a client is not sent to another member that may not know yet that it has the slot now, and would send it back:
-/// clients follow a few redirections only. Members tell each other every 50 ms which map they act on.
+/// Maximum time to delay a redirect to a member that may not yet know that it owns the slot. That
+/// member would redirect the client back, and clients follow only a few redirects. Members report
+/// their current map to each other every 50 ms.
 const SENT_BACK_MAX: Duration = Duration::from_millis(250);
 
-/// Whether those who have these slots are known to act on a map that says so; who is dead sends nobody back.
+/// Returns whether the primaries of `slots` are known to have applied the map that made them
+/// primary. A dead primary is ignored, because it cannot redirect a client back.
 fn know(view: &View, slots: &[Slot]) -> bool {
     slots.iter().all(|&slot| {
         let config = view.map.slot(slot);
@@ -38,7 +40,7 @@ fn know(view: &View, slots: &[Slot]) -> bool {
 }
 
 impl RequestBatch {
-    /// Sees to a request that this member cannot execute.
+    /// Forwards, redirects or holds a request that this member cannot execute.
     pub(super) fn send_elsewhere<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -53,7 +55,7 @@ impl RequestBatch {
         let is_one = matches!(scope, Scope::Slot(_));
         let has_asked = session.backlog.as_ref().is_some_and(|backlog| backlog.has_asked());
         if is_behind || !is_one && has_asked {
-            // What is under way must not be overtaken, and it may yet have to take another way.
+            // The request must not overtake requests in flight, which may still be rerouted.
             return Step::Held;
         }
         if self.begin_procedure(idx, (read.connection, session), scope.slots(), with) {
@@ -92,7 +94,7 @@ impl RequestBatch {
         Step::Done
     }
 
-    /// Answers a request that is sent to nobody.
+    /// Rejects a request with an error instead of forwarding it.
     pub(super) fn fail<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -105,7 +107,7 @@ impl RequestBatch {
         self.end_refused(idx, session, from, with);
     }
 
-    /// A request as what other members execute of it.
+    /// Splits a request into the parts that other members execute.
     fn parts_of<C: ShardLocks>(
         &self,
         idx: usize,
@@ -123,7 +125,7 @@ impl RequestBatch {
             return whole(slot, self.bytes_of(idx, read).to_vec(), Merge::One);
         };
         if let (Scope::Slot(slot), None, false) = (scope, &resp.queue, *is_inline) {
-            // As it came.
+            // Forward the client's bytes unchanged.
             return whole(*slot, self.bytes_of(idx, read).to_vec(), Merge::One);
         }
         let map = &with.view.map;
@@ -146,7 +148,7 @@ impl RequestBatch {
         split::split_queue(&queue, among)
     }
 
-    /// What becomes of a connection after a request that others execute.
+    /// Returns the connection's disposition after request `idx` has been forwarded.
     pub(super) fn fate_after(&self, idx: usize) -> Disposition {
         let is_kept = match &self.requests[idx].what {
             RequestKind::Http { is_keep_alive, .. } => *is_keep_alive,
@@ -159,12 +161,14 @@ impl RequestBatch {
         if is_kept { Disposition::Open } else { Disposition::Close }
     }
 
-    /// The bytes of a request as they came.
+    /// Returns the original bytes of request `idx`.
     fn bytes_of(&self, idx: usize, read: &ConnectionInput) -> &[u8] {
         &self.input[self.requests[idx].start..self.start_after(idx, read)]
     }
 
-    /// The frame that asks another member for a request as it came; `None`: it does not stand in one piece.
+    /// Returns the frame that forwards request `idx` unchanged. Returns `None` if the input buffer
+    /// does not hold the request in a form that can be forwarded, as with an inline command or
+    /// `EXEC`.
     pub(super) fn frame_of(
         &self,
         idx: usize,
@@ -184,7 +188,7 @@ impl RequestBatch {
         is_whole.then(|| spoken.frame(self.bytes_of(idx, read), false))
     }
 
-    /// Has other members execute the parts of a request.
+    /// Queues the parts of a request for forwarding. Returns the ticket of the first part.
     fn ask(
         &mut self,
         connection: usize,
@@ -213,7 +217,8 @@ impl RequestBatch {
         first_ticket
     }
 
-    /// Answers a read of a key that another member has from what was lent; otherwise whether that is to be asked for.
+    /// Tries to serve a read of a remote key from the hot-key cache. Returns `Err` if the reply was
+    /// written, and otherwise whether the forwarded request should ask for a hot-key lease.
     fn borrow<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -254,10 +259,10 @@ impl RequestBatch {
     }
 }
 
-/// A read was answered from what was lent.
+/// Marks a read that was served from the hot-key cache.
 struct Lent;
 
-/// How a client's requests are to be read, and answered.
+/// The namespace and protocol that a peer needs to decode a client's request and encode the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Spoken {
     pub(super) namespace: NamespaceId,
@@ -276,8 +281,8 @@ impl Spoken {
         Self { namespace, language }
     }
 
-    /// The frame that has another member execute a request, and lend the answer if it can; its ticket is given by
-    /// [`Scatter::set_tickets`].
+    /// Builds the frame that forwards the request `bytes`, optionally asking for a hot-key lease.
+    /// [`Scatter::set_tickets`] fills in the ticket later.
     pub(super) fn frame(self, bytes: &[u8], wants_loan: bool) -> Vec<u8> {
         let Self { namespace, language } = self;
         let (ticket, map) = (ticket(0, 0, 0), MapIdx(0));

@@ -1,7 +1,8 @@
-//! Requests of other members' clients that a worker executes.
+//! Executes requests that other members forward on behalf of their clients.
 //!
-//! A guest is the session of one request. It goes through the same turns as the clients' and is gone when its answer is on
-//! its way. Numbers of guests begin at [`GUEST_FIRST`], so that they are no connection's.
+//! Each forwarded request gets a `PeerSession`, which runs in the same batches as client sessions
+//! and is dropped once its reply is complete. Peer session indexes start at [`GUEST_FIRST`], so
+//! they never collide with connection indexes.
 
 use std::sync::Arc;
 
@@ -17,28 +18,28 @@ use crate::session::Session;
 use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 
-/// A request of another member.
+/// The session of one forwarded request.
 #[derive(Debug)]
 struct PeerSession {
     session: Session,
     from: Member,
     ticket: Ticket,
     map: MapIdx,
-    /// What was answered of it so far.
+    /// The reply bytes produced so far.
     answer: Vec<u8>,
 }
 
-/// The requests of other members that a worker executes.
+/// The forwarded requests that one worker is executing.
 #[derive(Debug, Default)]
 pub struct PeerSessions {
     slab: Vec<Option<Box<PeerSession>>>,
     free: Vec<usize>,
-    /// What there is to know of their clients.
+    /// Placeholder client record that all peer sessions share.
     record: Option<Arc<ClientRecord>>,
 }
 
 impl PeerSessions {
-    /// The session of guest `idx`, while it is there.
+    /// Returns the peer session with index `idx`, or `None` if it has ended.
     pub fn session(&mut self, idx: usize) -> Option<&mut Session> {
         self.get(idx).map(|guest| &mut guest.session)
     }
@@ -47,7 +48,8 @@ impl PeerSessions {
         self.slab.get_mut(idx.checked_sub(GUEST_FIRST)?)?.as_deref_mut()
     }
 
-    /// Takes a request of `from` in; its number, which is to be read in the next turn.
+    /// Creates a session for a request from member `from`. Returns the session's index, which the
+    /// caller must add to the next batch.
     pub fn admit(&mut self, from: Member, ask: &ForwardedRequest<'_>, now: Now) -> usize {
         let record = self.record.get_or_insert_with(|| {
             Arc::new(ClientRecord::new(0, "peer:0".into(), "peer:0".into(), now.unix()))
@@ -68,8 +70,10 @@ impl PeerSessions {
         row + GUEST_FIRST
     }
 
-    /// Takes answer `number` of a turn, which is a guest's: the frame that tells it, and to whom; the guest is gone then.
-    /// `None`: it is not whole yet.
+    /// Collects output `number` of a batch, which must belong to a peer session.
+    ///
+    /// If the reply is complete, ends the session and returns the requesting member and the reply
+    /// frame. Returns `None` otherwise.
     pub fn answer<C: ShardLocks>(
         &mut self,
         (turn, number): (&RequestBatch, usize),
@@ -90,7 +94,7 @@ impl PeerSessions {
     }
 }
 
-/// Appends the bytes of an answer, with those of the large values in it.
+/// Appends one connection's output to `out`, copying its large values in place.
 pub fn gather(output: &Output, answer: AnswerRef<'_>, out: &mut Vec<u8>) {
     let mut at = answer.from;
     for insert in answer.inserts {

@@ -1,8 +1,8 @@
-//! Reads of keys that other members have, and that clients ask for again and again: answered here from what was lent
-//! (docs/design/hot-keys.md).
+//! Caches replies to frequent reads of keys on other members (docs/design/hot-keys.md).
 //!
-//! A request that comes often is sent on with the wish to keep its answer. While the loan lasts the same bytes get the same answer. Who asks for it
-//! anew does so before it ends, so that the others need not wait.
+//! A frequent request is forwarded with a request for a hot-key lease. While the lease lasts,
+//! requests with identical bytes get the cached reply. One request renews the lease before it
+//! expires, so that the others do not have to wait.
 
 use ringhold_cluster::replication::Ticket;
 use ringhold_cluster::testing::coverage::mark;
@@ -10,21 +10,22 @@ use ringhold_types::time::{Duration, Instant};
 
 use super::forward::Spoken;
 
-/// So many requests are counted at a time; two that share a row push each other out.
+/// Number of requests that are tracked at a time. Requests that map to the same entry displace each
+/// other.
 const ROWS: usize = 64;
-/// They are counted over this time.
+/// Length of the window over which requests are counted.
 const PERIOD: Duration = Duration::from_millis(100);
-/// After so long without an answer a loan is asked for again.
+/// Time after which an unanswered lease request is repeated.
 const PATIENCE: Duration = Duration::from_millis(10);
-/// The longest answer that is lent, in bytes.
+/// Maximum length of a reply that can be leased, in bytes.
 pub(super) const ANSWER_LEN_MAX: usize = 64 * 1024;
 
-/// Requests that are sent on often, with what was lent of their answers.
+/// Frequently forwarded requests and their leased replies.
 #[derive(Debug, Default)]
 pub(super) struct Borrowed {
-    /// By the hash of the key; none before the first request.
+    /// Entries indexed by key hash. Allocated on the first request.
     rows: Vec<Row>,
-    /// How often this node's clock had gone wrong by then ([`Leases::distrusts`]).
+    /// Number of clock faults on this node when the cache was last cleared ([`Leases::distrusts`]).
     ///
     /// [`Leases::distrusts`]: ringhold_cluster::map::view::Leases::distrusts
     distrusts: u64,
@@ -34,32 +35,33 @@ pub(super) struct Borrowed {
 struct Row {
     spoken: Option<Spoken>,
     request: Vec<u8>,
-    /// How often it came since then.
+    /// Number of requests in the window that began at `since`.
     count: u32,
     since: Instant,
-    /// Whether it came often enough in the time before.
+    /// Whether the request was hot in the previous window.
     is_hot: bool,
     answer: Vec<u8>,
-    /// It is asked for anew from then on, and counts until then.
+    /// Time from which the lease is renewed. The lease expires at `until`.
     renewed_from: Instant,
     until: Instant,
-    /// The loan that was asked for last, and when.
+    /// Ticket and send time of the outstanding lease request.
     asked: Option<(Ticket, Instant)>,
 }
 
-/// What is to be done with a read that another member answers.
+/// How to handle a read of a key on another member.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Borrow<'a> {
-    /// This is its answer.
+    /// Send this cached reply.
     Answer(&'a [u8]),
-    /// It is sent on, and its answer is to be lent.
+    /// Forward the read and request a lease.
     Ask,
-    /// It is sent on.
+    /// Forward the read without requesting a lease.
     No,
 }
 
 impl Borrowed {
-    /// Counts a request on a key with this hash. One that comes `often` times a second or more is hot; 0: none is.
+    /// Counts a request for the key with this `hash` and decides how to handle it. A request is hot
+    /// at `often` or more per second. A rate of 0 disables the cache.
     pub(super) fn look(
         &mut self,
         hash: u64,
@@ -95,7 +97,7 @@ impl Borrowed {
         Borrow::No
     }
 
-    /// Forgets all loans if the clock that they are counted by has gone wrong since.
+    /// Drops all leases if the clock that times them has had a fault since the last call.
     pub(super) fn distrust(&mut self, distrusts: u64) {
         if self.distrusts != distrusts {
             (self.rows, self.distrusts) = (Vec::new(), distrusts);
@@ -109,12 +111,13 @@ impl Borrowed {
         &mut self.rows[usize::try_from(hash % ROWS as u64).unwrap_or(0)]
     }
 
-    /// Notes that the answer with this ticket is to be lent; it was asked for at `now`.
+    /// Records that the request with `ticket`, sent at `now`, asks for a lease.
     pub(super) fn asked(&mut self, hash: u64, ticket: Ticket, now: Instant) {
         self.row(hash).asked = Some((ticket, now));
     }
 
-    /// An answer was lent for `length`, which counts from when it was asked for.
+    /// Caches a reply that was leased for `length`. The lease is measured from the time of the
+    /// request.
     pub(super) fn lent(&mut self, ticket: Ticket, length: Duration, answer: &[u8]) {
         let is_it = |row: &&mut Row| row.asked.is_some_and(|(asked, _)| asked == ticket);
         let Some(row) = self.rows.iter_mut().find(is_it) else { return };

@@ -1,4 +1,5 @@
-//! Requests on the slots of this member, whichever they are: what a command that names no key is to the turn.
+//! Executes keyless commands, such as `SCAN` and `FLUSHDB`, on the slots for which this member is
+//! the primary.
 
 use ringhold_cluster::replication::Admission;
 use ringhold_types::slot::Slot;
@@ -12,7 +13,7 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::shard::slot_walk::SlotWalk;
 
 impl RequestBatch {
-    /// Executes a command over the slots that this member is primary of.
+    /// Executes a keyless command on all slots for which this member is the primary.
     pub(super) fn walk<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -31,7 +32,7 @@ impl RequestBatch {
             return self.execute_at_once(idx, (read, session), is_write, with);
         }
         if is_write {
-            // Nothing is begun that is known not to end.
+            // Check all slots first, so that a write that cannot complete is never started.
             let mut tour = SlotWalk::new(view, now, is_write);
             Access::each(cells).read_each(|cell| tour.look_at(cell));
             tour.refused.map_or(Ok(()), Err)?;
@@ -40,7 +41,7 @@ impl RequestBatch {
         let mut access = Access::touring(cells, SlotWalk::new(view, now, is_write));
         self.execute_one(idx, session, &mut access, (node, now));
         let Some(SlotWalk { refused, gates, .. }) = access.end_tour() else { return Ok(()) };
-        // Who wants no reply is not told of less than all either.
+        // A client that has turned replies off gets no error for a partial result either.
         let is_told = from != (self.output.bytes.len(), self.output.inserts.len());
         let gates = match refused.filter(|_| is_told) {
             None => gates,
@@ -61,7 +62,7 @@ impl RequestBatch {
         Ok(())
     }
 
-    /// Executes a transaction with such a command: all shards are held, so that others see all of it or nothing.
+    /// Executes a transaction that contains a keyless command. Locks all shards to make it atomic.
     fn execute_at_once<C: ShardLocks>(
         &mut self,
         idx: usize,

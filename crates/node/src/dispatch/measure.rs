@@ -1,4 +1,4 @@
-//! What the requests of a turn cost: see [`crate::load`].
+//! Samples the cost of a batch's requests. See [`crate::load`].
 
 use std::ops::Range;
 
@@ -16,24 +16,27 @@ use crate::shard::access::ShardLocks;
 use crate::state::NodeState;
 use crate::stats::Counter;
 
-/// From how many reads a second of a key its clients had better ask any node for it, and until when. Each worker of each node is then asked often
-/// enough to have it lent; the key's own node is left with its part of them.
+/// Returns the read rates of a key, per second, at which clients should start and stop spreading
+/// its reads over all nodes.
+///
+/// At the first rate, every worker of every node sees enough reads to obtain a hot-key lease. The
+/// key's primary then sees only its own share of the reads, so the second rate is lower.
 fn spread_rates(view: &View, workers: usize) -> [f64; 2] {
     let often = f64::from(view.map.balancing.tuning.spread_from) * workers as f64;
     let count = view.map.members().count();
     if often == 0.0 || count < 2 || !view.map.is_strict() {
         return [f64::INFINITY; 2];
     }
-    // Somewhat less, so that it does not end by chance.
+    // Leave a margin, so that random variation does not stop the spreading.
     [often * count as f64, often * 0.75]
 }
 
-/// Of a request with more keys the first ones are looked at.
+/// Maximum number of keys that are sampled per request.
 const KEYS_MAX: usize = 8;
 
 impl RequestBatch {
-    /// Tells the node's account of its load what was measured and was not told yet. A worker calls it every 100 ms or so, also when no request
-    /// comes: its thread's time is then nobody's.
+    /// Reports pending samples to the node's load statistics. A worker calls this about every 100
+    /// ms, even when idle, so that idle time is not attributed to any request.
     pub fn tell_load(&mut self, node: &NodeState, now: Now) {
         if self.sampler.is_due(now.instant) {
             self.sampler.tell(&node.load, now.instant);
@@ -47,7 +50,8 @@ impl RequestBatch {
         }
     }
 
-    /// The end of the run that `requests` begin with and that may be executed together: one that is measured is alone.
+    /// Returns the end of the leading run of `requests` that can be executed together. A sampled
+    /// request forms a run of its own.
     #[inline]
     pub(super) fn run_end(
         &mut self,
@@ -63,7 +67,7 @@ impl RequestBatch {
         requests.end.min(requests.start.saturating_add(left))
     }
 
-    /// Notes that these were executed, which are a run or its beginning.
+    /// Informs the sampler that `requests`, a run or a prefix of one, have been executed.
     #[inline]
     pub(super) fn executed<C: ShardLocks>(
         &mut self,
@@ -79,7 +83,7 @@ impl RequestBatch {
         }
     }
 
-    /// The bytes of all answers so far.
+    /// Returns the total length of the batch's replies so far, including large values.
     fn out_len(&self) -> usize {
         let inserted: usize = self.output.inserts.iter().map(|insert| insert.len).sum();
         self.output.bytes.len() + inserted
@@ -101,7 +105,8 @@ impl RequestBatch {
         self.sampler.begin(&node.load, begun);
     }
 
-    /// Adds the first keys of a request to `keys`; how many it has.
+    /// Adds the first [`KEYS_MAX`] keys of request `idx` to `keys`. Returns the request's total
+    /// number of keys.
     fn keys_of(&self, idx: usize, session: &Session, node: &NodeState, keys: &mut Keys) -> usize {
         let mut add = |namespace, key: &[u8]| {
             if key.len() <= KEY_LEN_MAX {
@@ -163,7 +168,8 @@ impl RequestBatch {
             amounts[measure as usize] = amount;
         }
         if is_elsewhere && self.counts.count(Counter::Borrowed) == begun.borrowed {
-            // Who has the keys counts them, and does not hear of what was answered here.
+            // The keys' primary counts forwarded reads. It only misses those served from the
+            // hot-key cache.
             begun.keys.clear();
         }
         self.sampler.keep(begun, amounts);

@@ -1,7 +1,8 @@
-//! Carries a [`MultiStepCommand`] from round to round.
+//! Drives a [`MultiStepCommand`] from one step to the next.
 //!
-//! A round is the last row of its connection's backlog, with tickets and time limits of its own, and the procedure waits in it.
-//! The connection executes nothing else meanwhile. When the row is over, the next round or the reply takes its place.
+//! The current step is the last entry of the connection's reply queue. That entry has its own
+//! tickets and timeouts and stores the command's state. The connection executes nothing else in the
+//! meantime. When the step completes, the next step or the final reply replaces the entry.
 
 use ringhold_types::slot::Slot;
 use ringhold_types::time::Now;
@@ -25,8 +26,8 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::state::NodeState;
 
 impl RequestBatch {
-    /// Goes on with what a session [must go on](Session::must_go_on) with, instead of a turn: nothing else of it is executed, and no
-    /// reply leaves.
+    /// Advances a command that [must complete](Session::must_go_on), outside a batch. Executes no
+    /// other request of the session and releases no reply.
     pub fn go_on<C: ShardLocks>(
         &mut self,
         session: &mut Session,
@@ -42,7 +43,8 @@ impl RequestBatch {
         charge(session, node);
     }
 
-    /// Begins request `idx`, which touches `slots`, if it is a procedure; whether it is.
+    /// Starts request `idx`, which touches `slots`, if it is a multi-step command. Returns whether
+    /// it is.
     pub(super) fn begin_procedure<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -89,7 +91,8 @@ impl RequestBatch {
         true
     }
 
-    /// Goes on with the procedure whose round is over. It takes no lock: the turn may hold those of a block.
+    /// Advances the multi-step command whose step has completed. Takes no shard lock, because the
+    /// batch may hold a block's read locks.
     #[cold]
     pub(super) fn end_round<C: ShardLocks>(
         &mut self,
@@ -107,7 +110,7 @@ impl RequestBatch {
         self.follow(next, running, session);
     }
 
-    /// Does what a procedure wants.
+    /// Queues the next step of a multi-step command, or writes its final reply.
     fn follow(&mut self, next: Next, running: Box<Running>, session: &Session) {
         let requests = match next {
             Next::Round(requests) => requests,

@@ -1,10 +1,13 @@
-//! Room for long answers to other members: a guest's answer is a copy, which waits until its connection takes it.
+//! Limits the memory used by long replies to other members.
 //!
-//! How long an answer is shows when its request is executed. That of a read is dropped if there is no room; a write that may answer with a
-//! value is not begun then. Either is answered [`Outcome::Later`](crate::forward_frame::Outcome::Later), and nothing waits here: short answers
-//! pass. See docs/decisions/0070-room-for-answers-between-nodes.md.
+//! The reply to a forwarded request is a copy that stays in memory until the peer connection
+//! accepts it, and its length is known only after execution. Over the limit, the reply to a read is
+//! discarded, and a write that may return a value is not started. Both get
+//! [`Outcome::Later`](crate::forward_frame::Outcome::Later). No request waits on this node, so
+//! short replies are not delayed. See docs/design/forwarding.md.
 //!
-//! Bounds: for each member three times [`UNDELIVERED_LEN_MAX`] and one answer, and as much for each further worker that makes some at the same moment.
+//! Bound per member: three times [`UNDELIVERED_LEN_MAX`] plus one reply, and the same again for
+//! each additional worker that produces replies at the same moment.
 
 use ringhold_cluster::testing::coverage::mark;
 use ringhold_types::id::Member;
@@ -18,21 +21,21 @@ use crate::routing::split::{self, Kind};
 use crate::session::{Answering, ProtocolState, Session};
 use crate::shard::access::ShardLocks;
 
-/// While so many bytes of answers of one [`Length`] wait for a member no other of it is added: a seventh of a second at 1 Gbit/s, which is what an acknowledgement
-/// may have to wait behind them.
+/// Maximum bytes of queued replies per member and [`Length`] class. An acknowledgment may have to
+/// wait behind this much data, which takes a seventh of a second at 1 Gbit/s.
 const UNDELIVERED_LEN_MAX: usize = 16 * 1024 * 1024;
 
-/// The long answers that are made and not delivered.
+/// Tracks long replies that have been produced but not delivered.
 #[derive(Debug, Default)]
 pub(super) struct Undelivered {
-    /// Those of guests that are still here: the guest's number, who asked, and the bytes.
+    /// Session index, requesting member and length of each reply that a peer session still holds.
     of_guests: Vec<(usize, Member, usize)>,
-    /// The bytes of all, for the members for which that was needed in this turn.
+    /// Total bytes per member and size class, computed on demand once per batch.
     totals: Vec<((Member, Length), usize)>,
 }
 
 impl Undelivered {
-    /// Forgets the answers that are the edge's by now.
+    /// Resets the totals and forgets the replies that have been passed to the I/O layer.
     pub(super) fn begin_turn(&mut self, sessions: &mut impl Sessions) {
         self.totals.clear();
         self.of_guests.retain(|&(idx, ..)| {
@@ -41,7 +44,8 @@ impl Undelivered {
         });
     }
 
-    /// The bytes of answers of this `length` that wait for `to`; the edge is asked once a turn.
+    /// Returns the total bytes of replies in class `length` that are queued for `to`. Queries the
+    /// I/O layer at most once per batch.
     fn total<C: ShardLocks>(
         &mut self,
         (to, length): (Member, Length),
@@ -58,7 +62,7 @@ impl Undelivered {
 }
 
 impl RequestBatch {
-    /// Whether request `idx` of a guest is to be executed; otherwise it is put off.
+    /// Returns whether forwarded request `idx` may be executed now. If not, marks it as deferred.
     pub(super) fn may_begin<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -70,7 +74,8 @@ impl RequestBatch {
         let Some(guest) = session.guest.as_mut().filter(|_| kind != Kind::Read) else {
             return true;
         };
-        // Its length is not known yet. Medium ones pass their limit only by such answers, and by little unless there are many.
+        // The reply length is unknown, so both classes need capacity. Medium replies exceed their
+        // limit only through such writes, and only slightly unless there are many.
         let is_free = |(length, most)| *self.undelivered.total((guest.from, length), with) < most;
         let limits =
             [(Length::Medium, 2 * UNDELIVERED_LEN_MAX), (Length::Large, UNDELIVERED_LEN_MAX)];
@@ -81,7 +86,8 @@ impl RequestBatch {
 
     fn kind_of(&self, idx: usize, session: &Session, is_write: bool) -> Kind {
         let is_long = match (&self.requests[idx].what, &session.speaks) {
-            // One that only reads cannot be repeated either: its guards end their watches.
+            // Even a read-only transaction cannot be repeated, because its guards end their
+            // watches.
             (
                 RequestKind::Resp { command: Some(CommandId::Exec), .. },
                 ProtocolState::Resp(resp),
@@ -103,7 +109,8 @@ impl RequestBatch {
         if is_long { Kind::Exchange } else { Kind::Write }
     }
 
-    /// Counts what was just written for a guest if it is long, or takes it back if there is no room for it.
+    /// Counts the reply just written for a peer session if it is long. Discards a repeatable reply
+    /// that exceeds the limit, and defers its request.
     pub(super) fn weigh_answer<C: ShardLocks>(
         &mut self,
         connection: usize,

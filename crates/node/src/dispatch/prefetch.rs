@@ -1,8 +1,9 @@
-//! The requests whose memory is fetched together.
+//! Prefetches the keys of a block of requests together.
 //!
-//! The keys of a block are looked up in steps, each for all of them before the next, so that the misses of the whole
-//! block overlap. The read locks of the block's shards are taken once, in ascending order, and plain reads are answered
-//! under them (ENGINE.md, "Batched look-up"); whoever has to write releases them first.
+//! Lookups run in stages. Each stage runs for all keys of the block before the next one starts, so
+//! that the cache misses overlap. The read locks of the block's shards are taken once, in ascending
+//! order, and plain reads are executed under them. A write must release them first. See "Batched
+//! lookups" in docs/design/engine.md.
 
 #[cfg(test)]
 mod tests;
@@ -20,18 +21,19 @@ use ringhold_types::time::{Now, UnixTime};
 use crate::shard::access::ShardLocks;
 use crate::shard::{ShardState, effect};
 
-/// The most requests of a block: enough to overlap the misses, few enough that what was fetched is still there.
+/// Maximum number of requests in a block: enough to overlap cache misses, but few enough that
+/// prefetched data is still cached when it is used.
 pub(crate) const BLOCK_LEN: usize = 32;
 
-/// A namespace that nothing is in.
+/// A namespace id that never has entries.
 const NO_NAMESPACE: NamespaceId = NamespaceId(u16::MAX);
 
-/// Looks for the entries that these messages of another member are about, a probe for each message, so that acting on them need not wait for
-/// memory.
+/// Prefetches the entries that a peer's replication `messages` refer to, so that applying them does
+/// not stall on memory. Returns one probe per message.
 pub fn search<C: ShardLocks>(cells: &C, seed: HashSeed, messages: &[Message]) -> Vec<Probe> {
     let place = |message: &Message| {
         let key = message.body.effect().and_then(|effect| effect::first_key(effect, seed));
-        // Without a key it is the order of the slot alone.
+        // For a message without a key, prefetch only the slot's replication state.
         let (namespace, hash) = key.unwrap_or((NO_NAMESPACE, 0));
         Some(Place::new(namespace, KeyHash { slot: message.slot, hash }, true))
     };
@@ -45,13 +47,13 @@ pub fn search<C: ShardLocks>(cells: &C, seed: HashSeed, messages: &[Message]) ->
     probes
 }
 
-/// Where the memory of a request's key is.
+/// The information needed to prefetch a request's key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     hash: u64,
     slot: Slot,
     namespace: NamespaceId,
-    /// Whether the request may write: then the last version of its slot is fetched too.
+    /// Whether the request may write. If so, the slot's latest version is prefetched too.
     may_write: bool,
 }
 
@@ -64,28 +66,29 @@ impl Place {
     }
 }
 
-/// A request: which lock is its shard's, and what was found there.
+/// The index of a request's shard lock, and the result of its probe.
 type Row = (u8, Probe);
 
-/// A block of requests, and the read locks of their shards.
+/// A block of requests and the read locks of their shards.
 pub(crate) struct Block<'c, C: ShardLocks> {
-    /// The number of the first request.
+    /// Index of the block's first request in the batch.
     first: usize,
-    /// By request; the first `len` are the block's. (An array, since a list would be asked for its room with each.)
+    /// One element per request, of which the first `len` are valid. An array avoids the capacity
+    /// check that a vector would make on each push.
     rows: [Row; BLOCK_LEN],
     len: usize,
-    /// None when they are released.
+    /// Empty after the locks have been released.
     locks: ArrayVec<C::Read<'c>, BLOCK_LEN>,
-    /// By shard, which lock is its; says nothing of shards that are not the block's.
+    /// Index into `locks` for each shard. Entries for shards outside the block are stale.
     lock_of: [u8; SHARDS_MAX as usize],
 }
 
-/// The lock of a request without a key.
+/// Lock index of a request that has no key.
 const NO_LOCK: u8 = u8::MAX;
 const _: () = assert!(BLOCK_LEN < NO_LOCK as usize, "a lock's number fits its byte");
 
 impl<'c, C: ShardLocks> Block<'c, C> {
-    /// A block of no requests.
+    /// Creates a block without requests.
     pub(crate) fn empty() -> Self {
         Self {
             first: 0,
@@ -96,15 +99,15 @@ impl<'c, C: ShardLocks> Block<'c, C> {
         }
     }
 
-    /// The number of the first request after the block.
+    /// Returns the index of the first request after the block.
     #[inline]
     pub(crate) fn end(&self) -> usize {
         self.first + self.len
     }
 
-    /// Begins a new block with request `first`, given where the memory of each request's key is; it takes
-    /// [`BLOCK_LEN`] of them at most.
-    #[inline(never)] // Its loops need the registers.
+    /// Starts a new block at request `first`, locks its shards and prefetches its keys. `places`
+    /// yields the key location of each request, and at most [`BLOCK_LEN`] of them are used.
+    #[inline(never)] // Keeps the registers free for its loops.
     pub(crate) fn open(
         &mut self,
         cells: &'c C,
@@ -134,7 +137,7 @@ impl<'c, C: ShardLocks> Block<'c, C> {
         }));
         (self.first, self.len) = (first, searches.len());
         let rows = &mut self.rows[..searches.len()];
-        // A node's shards have copies elsewhere all or none.
+        // Either all shards of a node are replicated or none is.
         if locks.first().is_some_and(|cell| !cell.is_alone()) {
             for ((lock, _), place) in rows.iter().zip(places) {
                 if let Some(Place { slot, may_write: true, .. }) = place
@@ -154,51 +157,53 @@ impl<'c, C: ShardLocks> Block<'c, C> {
         rows.iter().for_each(|(_, probe)| probe.fetch());
     }
 
-    /// The shard of request `idx`, if its lock is held.
+    /// Returns the shard of request `idx`, if its lock is held.
     #[inline]
     fn cell(&self, idx: usize) -> Option<&ShardState> {
         let (lock, _) = self.rows(idx).first()?;
         self.locks.get(usize::from(*lock)).map(|cell| &**cell)
     }
 
-    /// What the clock of `slot` says, which is that of request `idx`.
+    /// Returns the current time on the clock of `slot`, which must be the slot of request `idx`.
     #[inline]
     pub(crate) fn clock(&self, idx: usize, slot: Slot, now: Now) -> UnixTime {
         self.cell(idx).map_or_else(|| now.unix(), |cell| cell.clock(slot, now))
     }
 
-    /// The look-up of request `idx`, whose key is `key`; `None` when it has no key, the locks are released, or what is there
-    /// cannot be told at once.
+    /// Completes the lookup of `key` for request `idx`. Returns `None` if the request has no key,
+    /// the locks have been released, or the read cannot be served immediately.
     #[inline]
     pub(crate) fn lookup(&self, idx: usize, key: &[u8], now: Now) -> Option<Lookup<'_>> {
         self.finish(self.rows(idx).first()?, key, now)
     }
 
-    /// The look-ups of the block from request `idx` on, in order; see [`Block::finish`].
+    /// Returns the block's probes from request `idx` on, in order. See [`Block::finish`].
     #[inline]
     pub(crate) fn rows(&self, idx: usize) -> &[Row] {
         self.rows.get(idx.wrapping_sub(self.first)..self.len).unwrap_or_default()
     }
 
-    /// The value of `key`, given the request's row, when no more has to be looked at ([`Block::finish`]); it counts as a hit.
+    /// Fast path of [`Block::finish`]: returns the value of `key` and counts a hit if no further
+    /// checks are needed.
     #[inline(always)]
     pub(crate) fn finish_plain(&self, (lock, probe): &Row, key: &[u8], now: Now) -> Option<&[u8]> {
         self.locks.get(usize::from(*lock))?.finish_plain(probe, key, now)
     }
 
-    /// What [`Block::lookup`] answers, given the request's row.
+    /// Like [`Block::lookup`], but takes the request's probe instead of its index.
     #[inline]
     pub(crate) fn finish(&self, (lock, probe): &Row, key: &[u8], now: Now) -> Option<Lookup<'_>> {
         self.locks.get(usize::from(*lock))?.finish(probe, key, now)
     }
 
-    /// What is known of request `idx` since the block was opened; the locks need not be held any more.
+    /// Returns the probe that was made for request `idx` when the block was opened. The locks need
+    /// not be held.
     #[inline]
     pub(crate) fn probe(&self, idx: usize) -> Probe {
         self.rows(idx).first().map_or(Probe::NONE, |row| row.1)
     }
 
-    /// Lets go of the locks.
+    /// Releases the read locks.
     #[inline]
     pub(crate) fn release(&mut self) {
         self.locks.clear();
@@ -207,7 +212,7 @@ impl<'c, C: ShardLocks> Block<'c, C> {
 
 const WORDS: usize = SHARDS_MAX as usize / 64;
 
-/// Some of a node's shards.
+/// A set of shard indexes.
 #[derive(Debug, Default)]
 pub(crate) struct ShardSet {
     bits: [u64; WORDS],
@@ -219,7 +224,7 @@ impl ShardSet {
         self.bits[shard / 64] |= 1 << (shard % 64);
     }
 
-    /// Its shards, in ascending order.
+    /// Returns the shard indexes in ascending order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = usize> {
         self.bits.iter().enumerate().flat_map(|(word, &bits)| {
             let mut bits = bits;

@@ -1,9 +1,10 @@
-//! Requests of a node that is one of a cluster: each is executed here, waits, or goes to who can execute it.
+//! Routes requests on a cluster member: each one is executed locally, put on hold, or forwarded.
 //!
-//! What a request touches is known from its words ([`crate::routing::split`]). If this member is the primary of all its slots, it
-//! is executed while their shards are held, so that what was allowed is still allowed when it is done; its reply then
-//! waits for the commit of what it tells. Replies that wait are kept with their connection ([`crate::session::reply_queue`]), and the
-//! connection's further requests go on.
+//! A request's arguments determine the slots that it touches ([`crate::routing::split`]). If this
+//! member is the primary of all of them, their shards stay locked from the admission check to the
+//! end of execution, so the check cannot become stale. The reply then waits until the state that it
+//! reveals is committed. Pending replies are kept in the connection's [reply
+//! queue](crate::session::reply_queue) while its later requests proceed.
 
 use std::ops::Range;
 
@@ -33,28 +34,28 @@ use crate::shard::access::{Access, ShardLocks};
 use crate::shard::{Key, ShardState};
 use crate::state::NodeState;
 
-/// Of an entry that ends sooner nothing is lent.
+/// Minimum remaining time to live of an entry for a hot-key lease to be granted.
 const LENT_LIFE_MIN: Duration = Duration::from_secs(1);
 
-/// What became of a request.
+/// The result of routing a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// It is answered, or its reply waits.
+    /// The reply has been written or queued.
     Done,
-    /// It waits, and so does what follows it on its connection.
+    /// The request is on hold, together with all later requests of its connection.
     Held,
 }
 
-/// A reply of the present connection that cannot leave with this turn.
+/// A reply of the current connection that cannot be sent with this batch.
 #[derive(Debug)]
 pub(super) struct Waiting {
-    /// Its bytes in the output, and its large values.
+    /// The ranges of the reply's bytes and large values in the output.
     pub(super) bytes: Range<usize>,
     pub(super) inserts: Range<usize>,
     pub(super) reply: reply_queue::Waiting,
 }
 
-/// What a request is executed with.
+/// The shards, node state, time and cluster view used to route a request.
 pub(super) struct RouteContext<'a, C: ShardLocks> {
     pub(super) cells: &'a C,
     pub(super) node: &'a NodeState,
@@ -70,26 +71,26 @@ impl<C: ShardLocks> Clone for RouteContext<'_, C> {
 
 impl<C: ShardLocks> Copy for RouteContext<'_, C> {}
 
-/// What a request touches, and whether it may change that.
+/// The slots that a request touches, and whether it may write to them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Touched<'a> {
     pub(super) scope: &'a Scope,
     pub(super) is_write: bool,
 }
 
-/// Commits that a reply waits for: operations of slots.
+/// The operations, as slot and sequence number, that must commit before a reply is sent.
 pub(super) type Gates = Vec<(Slot, Seq)>;
 
-/// What a reply that waits for commits belongs to.
+/// The commits that a reply waits for, and how to handle their failure.
 pub(super) struct Gated {
     pub(super) gates: Gates,
     pub(super) is_write: bool,
-    /// The request of a read as it is sent to another member, and its slot.
+    /// For a read, the frame and slot with which it can be retried on another member.
     pub(super) again: Option<(Vec<u8>, Slot)>,
 }
 
 impl RequestBatch {
-    /// Executes request `idx` of a connection, or sees to it that it is executed.
+    /// Executes request `idx` locally, forwards it, or puts it on hold.
     pub(super) fn execute_routed<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -108,13 +109,15 @@ impl RequestBatch {
             has_asked |= matches!(waiting.reply.waits, Waits::Others(_));
         }
         if has_asked {
-            // What follows must see that it is behind.
+            // Update the reply queue now, so that later requests see the forwarded one and do not
+            // overtake it.
             self.keep(session, with.now.instant);
         }
         step
     }
 
-    /// Executes a request unless another on its slots that came before it waits.
+    /// Routes a request. A forwarded request is put on hold if an earlier one is on hold for any of
+    /// its slots.
     fn execute_in_order<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -126,7 +129,8 @@ impl RequestBatch {
         if session.guest.is_none() {
             return self.execute_touching(idx, (read, session), touched, with);
         }
-        // Requests on a slot are executed in the order in which they came: one does not pass another that waits.
+        // Forwarded requests for a slot execute in arrival order, so none may overtake one that is
+        // on hold.
         let mut waiting = self.held.iter().filter(|(slot, _)| scope.slots().contains(slot));
         let step = if waiting.next().is_none_or(|(_, first)| *first == read.connection) {
             self.execute_touching(idx, (read, session), touched, with)
@@ -174,14 +178,14 @@ impl RequestBatch {
         };
         match admission {
             Err(Admission::Elsewhere(_)) if session.incoming.is_some() => {
-                // The slot was given away while the value came in: nothing of it was done.
+                // The slot moved while the value was being received. The request has had no effect.
                 self.refuse(idx, session, Fault::NotServed, with)
             }
             Ok(()) => {
                 session.held_since = None;
                 Step::Done
             }
-            // Who is said to have the slot may be gone as well.
+            // Without a current map, the member that is listed as primary may be gone too.
             Err(Admission::Elsewhere(_) | Admission::Held) if is_down(session, &with) => {
                 self.hold(idx, session, Fault::Down, with)
             }
@@ -193,7 +197,7 @@ impl RequestBatch {
         }
     }
 
-    /// What a request touches, and whether it may change that.
+    /// Returns the slots that request `idx` touches, and whether it may write.
     pub(super) fn scope_of(
         &self,
         idx: usize,
@@ -220,7 +224,8 @@ impl RequestBatch {
                         (split::scope_of_queue(queue, watched, node.hash_seed), is_write)
                     }
                     (Some(_), _) => (Scope::Session, false),
-                    // It is refused here: another member would take it for this member's.
+                    // Reject an internal command locally. If it were forwarded, the peer would
+                    // trust it as coming from this member.
                     (None, id)
                         if id.resolve(args.get(1)).traits.has(Traits::INTERNAL)
                             && !resp.record.is_of_node() =>
@@ -232,7 +237,8 @@ impl RequestBatch {
                     }
                 }
             }
-            // It is refused here: who has the key would take it for this member's word that it may be served.
+            // Reject an unauthorized request locally, because the primary treats forwarded requests
+            // as authorized.
             (RequestKind::Http { is_let_in: false, .. }, _) => (Scope::Session, false),
             (RequestKind::Http { key, plain, head, .. }, ProtocolState::Http(_)) => {
                 let head = &self.input[head.clone()];
@@ -246,7 +252,7 @@ impl RequestBatch {
         }
     }
 
-    /// Executes a request on keys whose slots this member is primary of.
+    /// Executes a request if this member is the serving primary of all its `slots`.
     fn execute_here<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -263,8 +269,9 @@ impl RequestBatch {
                 if is_write {
                     cell.may_write(slot, now)?;
                 }
-                // Also for what may write: a deletion of a missing key, or a condition that does not hold, only reads, and no
-                // acknowledgement would tell that another member is the primary by now.
+                // A write needs read admission too. Deleting a missing key or failing a condition
+                // only reads, so no backup acknowledgment would reveal that another member has
+                // become the primary.
                 cell.may_read(slot, namespace, now)
             });
             if is_write && admitted == Err(Admission::Held) {
@@ -276,7 +283,7 @@ impl RequestBatch {
             admitted?;
         }
         let from = (self.output.bytes.len(), self.output.inserts.len());
-        // Executing may change it.
+        // Capture this first, because the command may change the namespace or protocol.
         let spoken = Spoken::of(session);
         let step = if let [slot] = slots { Some(*slot) } else { None };
         if let Some(slot) = step {
@@ -303,11 +310,12 @@ impl RequestBatch {
             gate.map(|gate| (slot, gate))
         };
         let gates: Gates = slots.iter().filter_map(gate).collect();
-        // A read appends too: that an entry has expired.
+        // A read can also append to the log, when it finds an expired entry.
         if is_write || !gates.is_empty() {
             slots.iter().for_each(|&slot| self.dirty.insert(cells.shard_of(slot)));
         }
-        // A reply that waits may be void by then, and its request has to be read again elsewhere.
+        // A pending read reply may be invalidated, and the read must then be retried on another
+        // member.
         let is_repeated = !is_write && !gates.is_empty();
         let frame = if is_repeated { self.frame_of(idx, read, spoken) } else { None };
         let gated = Gated { gates, is_write, again: frame.zip(step) };
@@ -315,7 +323,8 @@ impl RequestBatch {
         Ok(())
     }
 
-    /// Lends what a member was just told of a key, if it wants that and the entry does not end soon.
+    /// Grants a hot-key lease on the reply just written, if the peer requested one and the entry
+    /// does not expire soon.
     fn lend<C: ShardLocks>(
         &self,
         idx: usize,
@@ -345,7 +354,8 @@ impl RequestBatch {
         }
     }
 
-    /// The namespace that all keys of a request are in, if there are any that are not strict.
+    /// Returns the namespace of all keys of a request. Returns `None` if strict acknowledgment
+    /// applies regardless of the namespace, as when all namespaces are strict.
     fn namespace_of<C: ShardLocks>(
         &self,
         (idx, is_write): (usize, bool),
@@ -356,13 +366,14 @@ impl RequestBatch {
             return None;
         }
         match (&self.requests[idx].what, &session.speaks) {
-            // These may touch several databases.
+            // These commands may touch several databases.
             (RequestKind::Resp { command: Some(id), .. }, _)
                 if id.command().traits.has(Traits::CROSS_DATABASE) =>
             {
                 None
             }
-            // The next round relies on this one, which must be committed in a relaxed namespace too.
+            // The next step of a multi-step command relies on this write, so it must be committed
+            // even in a relaxed namespace.
             (RequestKind::Resp { command: Some(CommandId::Cluster), .. }, _) if is_write => None,
             (RequestKind::Resp { .. }, ProtocolState::Resp(resp)) => Some(resp.namespace),
             (RequestKind::Http { plain: Some(plain), .. }, _) => Some(plain.namespace),
@@ -374,7 +385,7 @@ impl RequestBatch {
         }
     }
 
-    /// The key of a request, if it has one only.
+    /// Returns the key of a request that has exactly one.
     fn only_key<'a>(&'a self, idx: usize, session: &Session, node: &NodeState) -> Option<Key<'a>> {
         match (&self.requests[idx].what, &session.speaks) {
             (
@@ -394,7 +405,7 @@ impl RequestBatch {
         }
     }
 
-    /// Has the reply since `from` wait until operations are committed, if there are any.
+    /// Holds back the reply that starts at output position `from` until all `gates` are committed.
     pub(super) fn await_commits<C: ShardLocks>(
         &mut self,
         connection: usize,
@@ -417,9 +428,10 @@ impl RequestBatch {
         self.wait(from, first, Waits::Commits { left, is_write, again });
     }
 
-    /// Notes that the reply since `from` waits.
+    /// Marks the reply that starts at output position `from` as pending.
     pub(super) fn wait(&mut self, from: (usize, usize), first: u32, waits: Waits) {
-        // It was executed and nothing was written: the client wants no reply, nor to be told of a fault.
+        // An executed request without output means that replies are turned off, so errors are
+        // suppressed too.
         let is_silent = matches!(waits, Waits::Commits { .. })
             && from == (self.output.bytes.len(), self.output.inserts.len());
         self.waiting.push(Waiting {
@@ -429,11 +441,12 @@ impl RequestBatch {
         });
     }
 
-    /// Notes that the reply of a plain write since `from` waits, with those of the writes before it if it can.
+    /// Marks the reply to a plain write, which starts at `from`, as pending. Merges it with the
+    /// preceding write replies if possible.
     fn wait_for_write(&mut self, from: (usize, usize), first: u32) {
         let (end, inserts) = (self.output.bytes.len(), self.output.inserts.len());
         if end == from.0 {
-            // The client wants none.
+            // The client has turned replies off.
             return self.wait(from, first, Waits::Commits { left: 1, is_write: true, again: None });
         }
         if let Some(Waiting { bytes, inserts: own, reply }) = self.waiting.last_mut()
@@ -449,14 +462,15 @@ impl RequestBatch {
         self.waiting.push(Waiting { bytes: from.0..end, inserts: from.1..inserts, reply });
     }
 
-    /// The first of so many tickets that nobody has.
+    /// Reserves `count` consecutive ticket numbers and returns the first.
     pub(super) fn take_tickets(&mut self, count: u32) -> u32 {
         let first = self.ticket_next;
         self.ticket_next = first.wrapping_add(count);
         first
     }
 
-    /// Notes that a plain write was done in a shard, and has its reply since `from` wait for the commit.
+    /// Marks the shard as dirty after a plain write, and holds back the reply that starts at `from`
+    /// until the write commits.
     pub(super) fn written(
         &mut self,
         connection: usize,
@@ -472,7 +486,7 @@ impl RequestBatch {
         }
     }
 
-    /// Has a request wait until it can be executed; one that has waited for too long is told why.
+    /// Puts a request on hold until it can be executed. After [`HOLD`], rejects it with `why`.
     fn hold<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -487,7 +501,7 @@ impl RequestBatch {
         self.refuse(idx, session, why, with)
     }
 
-    /// Tells a client why its request was not executed, or what may have become of it.
+    /// Replies to request `idx` with the error for `why`.
     pub(super) fn refuse<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -496,7 +510,7 @@ impl RequestBatch {
         with: RouteContext<'_, C>,
     ) -> Step {
         session.held_since = None;
-        // A large value that came for it goes with it: the next request must not find it.
+        // Drop the request's large value, so that the next request does not pick it up.
         session.incoming = None;
         let from = (self.output.bytes.len(), self.output.inserts.len());
         let is_led = with.view.is_led(with.now.instant);
@@ -507,7 +521,8 @@ impl RequestBatch {
         Step::Done
     }
 
-    /// Ends a request that was answered with an error since `from` instead of being executed, as executing it would have.
+    /// Updates the session after a rejected request as execution would have: ends the transaction
+    /// and applies `CLIENT REPLY` to the error that starts at `from`.
     pub(super) fn end_refused<C: ShardLocks>(
         &mut self,
         idx: usize,
@@ -531,7 +546,7 @@ impl RequestBatch {
         }
     }
 
-    /// Whether a request wants a head without a body.
+    /// Returns whether request `idx` is an HTTP `HEAD` request.
     fn is_head(&self, idx: usize) -> bool {
         match &self.requests[idx].what {
             RequestKind::Http { plain: Some(plain), .. } => plain.method == Method::Head,
@@ -544,7 +559,7 @@ impl RequestBatch {
         }
     }
 
-    /// Moves what the connection's turn has written, and was not handed out, into its backlog.
+    /// Moves the connection's unreleased output from the batch into its reply queue.
     fn keep(&mut self, session: &mut Session, now: Instant) {
         let backlog = session.backlog.get_or_insert_default();
         let from = self.handed_out;
@@ -559,7 +574,8 @@ impl RequestBatch {
         self.output.truncate(from.0, from.1);
     }
 
-    /// Keeps back what the connection's turn has written, as far as it cannot leave, and hands out what now can.
+    /// Queues the connection's replies that must wait, and releases those that are ready into the
+    /// output.
     pub(super) fn keep_back<C: ShardLocks>(
         &mut self,
         session: &mut Session,
@@ -573,14 +589,16 @@ impl RequestBatch {
             let is_led = with.view.is_led(with.now.instant);
             let before = backlog.answers_len();
             backlog.leave(&SessionWords::of(session, with.node, is_led), &mut self.output);
-            // It may have gone first for an answer.
+            // If the session took priority for a peer's reply, that reply may now have been
+            // released.
             session.is_served |= backlog.answers_len() < before || backlog.is_empty();
             session.backlog = Some(backlog).filter(|backlog| !backlog.is_empty());
         }
         self.handed_out = (self.output.bytes.len(), self.output.inserts.len());
     }
 
-    /// Sends what the connection has for other members, and goes on from a round that is over.
+    /// Sends the session's pending requests to other members, and advances a multi-step command
+    /// whose step has completed.
     pub(super) fn advance<C: ShardLocks>(
         &mut self,
         session: &mut Session,
@@ -603,7 +621,7 @@ impl RequestBatch {
         }
     }
 
-    /// Has what the turn's shards want told taken.
+    /// Flushes the pending replication messages and notifications of the batch's dirty shards.
     pub(super) fn settle<C: ShardLocks>(&mut self, cells: &C, now: Now) {
         for shard in std::mem::take(&mut self.dirty).iter() {
             cells.settle(&mut cells.write(shard), now);
@@ -611,12 +629,13 @@ impl RequestBatch {
     }
 }
 
-/// Whether a client that looks for the nodes of its keys by itself is to be told that the cluster cannot say which they are.
+/// Returns whether a Redis Cluster client must get `CLUSTERDOWN`, because this node has no valid
+/// metadata lease.
 fn is_down<C: ShardLocks>(session: &Session, with: &RouteContext<'_, C>) -> bool {
     session.is_cluster_view() && !with.view.has_meta_lease(with.now.instant)
 }
 
-/// Whether a plain write on `slot` may be executed at once on a shard with copies.
+/// Returns whether a plain write to `slot` can be executed immediately on a replicated shard.
 pub(super) fn is_admitted(
     cell: &ShardState,
     slot: Slot,

@@ -1,7 +1,7 @@
-//! One reply out of the answers of several members.
+//! Merges the replies of several members into one.
 //!
-//! A command whose keys are in slots of several members is executed in parts, a command each ([`crate::routing::split`]). What the
-//! client reads is what one node would have answered.
+//! A command with keys on several members is split into one command per part
+//! ([`crate::routing::split`]). The merged reply is the one that a single node would have returned.
 
 use ringhold_store::hash::HashSeed;
 use ringhold_wire::resp::Protocol;
@@ -12,32 +12,36 @@ use crate::commands::keyspace::Place;
 use crate::error::Fault;
 use crate::number;
 
-/// How the answers of parts become one.
+/// The rule for combining the replies to a request's parts.
 #[derive(Clone, Debug)]
 pub(crate) enum Merge {
-    /// There is one, and it is the reply.
+    /// Passes on the reply to the only part.
     One,
-    /// There is one, of several commands, and the reply is that of the last.
+    /// The only part contains several commands. Passes on the reply to the last one.
     Last,
-    /// Counts are added.
+    /// Adds up integer replies.
     Sum,
-    /// `OK`, if all are.
+    /// Replies `OK` if every part did.
     AllOk,
-    /// The elements of lists go back to their places: for each element of the reply, of which part the next one is.
+    /// Restores the key order of array elements. For each element of the result, the vector holds
+    /// the part that supplies it.
     Interleave(Vec<usize>),
-    /// Lists are put behind one another; null, if no answer is one.
+    /// Concatenates arrays. The result is null if every reply is null.
     Concatenate,
-    /// Pages of `SCAN` become one, up to where the first of them ends: what is beyond comes again.
+    /// Merges `SCAN` pages up to the smallest cursor. Keys beyond that cursor are returned again by
+    /// a later call.
     Pages(HashSeed),
-    /// The first that is not null.
+    /// Takes the first non-null reply.
     Any,
-    /// The replies of several commands in a list, each of so many parts.
+    /// Builds an array with one reply per command of a transaction. Each command has a merge rule
+    /// and a number of parts.
     Each(Vec<(Self, usize)>),
-    /// As the inner one, of parts that write: an error of one does not say that nothing was done.
+    /// Applies the inner rule to the parts of a write. An error in one part does not imply that
+    /// nothing was written.
     Written(Box<Self>),
 }
 
-/// How far the writes of a command have come.
+/// Counts of a command's write parts by outcome.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Tally {
     pub(crate) done: usize,
@@ -46,7 +50,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// The error of a command that stops here.
+    /// Returns the `INDOUBT` error for a command that stops with these counts.
     pub(crate) fn text(self, cause: &str) -> String {
         let Self { done, in_doubt, all } = self;
         format!("INDOUBT {done} of {all} parts were done, {in_doubt} in doubt: {cause}")
@@ -57,7 +61,8 @@ fn is_error(answer: &[u8]) -> bool {
     matches!(answer.first(), Some(b'-' | b'!'))
 }
 
-/// Appends the error of a write whose parts have these answers, if it is neither done nor undone; whether it is so.
+/// Appends an `INDOUBT` error if one part of a write failed and any part was or may have been
+/// applied. Returns whether it did.
 pub(crate) fn tell_doubt(answers: &[Vec<u8>], out: &mut Vec<u8>) -> bool {
     let Some(error) = answers.iter().find(|answer| is_error(answer)) else { return false };
     let done = answers.iter().filter(|answer| !is_error(answer)).count();
@@ -65,7 +70,7 @@ pub(crate) fn tell_doubt(answers: &[Vec<u8>], out: &mut Vec<u8>) -> bool {
     if done + in_doubt == 0 {
         return false;
     }
-    // Its code alone: the rest may say that nothing was done.
+    // Keep only the error code, because the message may claim that nothing was executed.
     let code = error[1..].split(u8::is_ascii_whitespace).next().unwrap_or_default();
     let cause = format!("a part was answered with {}", code.escape_ascii());
     let tally = Tally { done, in_doubt, all: answers.len() };
@@ -73,10 +78,10 @@ pub(crate) fn tell_doubt(answers: &[Vec<u8>], out: &mut Vec<u8>) -> bool {
     true
 }
 
-/// Answers of other members: whoever made them has held them against its limits.
+/// Effectively no limits, because the member that built a reply has already enforced its own.
 const LIMITS: Limits = Limits { bulk_len_max: usize::MAX / 2, elements_max: usize::MAX / 4 };
 
-/// The replies that `bytes` are.
+/// Splits `bytes` into complete RESP replies.
 pub(crate) fn replies(bytes: &[u8]) -> Vec<&[u8]> {
     let (mut rest, mut found) = (bytes, Vec::new());
     let mut decoder = Decoder::new(LIMITS);
@@ -87,18 +92,18 @@ pub(crate) fn replies(bytes: &[u8]) -> Vec<&[u8]> {
     found
 }
 
-/// The first item of a reply.
+/// Returns the first item of a reply.
 pub(crate) fn head(reply: &[u8]) -> Option<Item<'_>> {
     Decoder::new(LIMITS).decode(reply).ok().flatten().map(|reply| reply.head)
 }
 
-/// The elements of a list.
+/// Returns the encoded elements of an array reply.
 pub(crate) fn elements(reply: &[u8]) -> Vec<&[u8]> {
     let end = reply.iter().position(|&byte| byte == b'\n').map_or(reply.len(), |at| at + 1);
     replies(&reply[end..])
 }
 
-/// Appends the reply that `answers` make, in `protocol`.
+/// Merges `answers` according to `how` and appends the result, encoded in `protocol`.
 pub(crate) fn merge(how: &Merge, answers: Vec<Vec<u8>>, protocol: Protocol, out: &mut Vec<u8>) {
     if let Merge::One = how {
         return answers.into_iter().for_each(|answer| out.extend_from_slice(&answer));
@@ -163,8 +168,8 @@ pub(crate) fn merge(how: &Merge, answers: Vec<Vec<u8>>, protocol: Protocol, out:
     }
 }
 
-/// Each member has listed keys in the order of their places, and says where it goes on: all are listed before the least of
-/// these.
+/// Merges `SCAN` pages. Each member returns its keys in cursor order along with its next cursor, so
+/// the merged page is complete up to the smallest of those cursors.
 fn merge_pages(answers: &[Vec<u8>], seed: HashSeed, protocol: Protocol, out: &mut Vec<u8>) {
     let (mut next, mut keys) = (None::<Place>, Vec::new());
     for answer in answers {

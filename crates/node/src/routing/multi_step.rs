@@ -1,11 +1,13 @@
-//! Commands on keys of several members whose parts depend on one another, executed in rounds.
+//! Executes commands whose keys are on several members and whose parts depend on each other.
 //!
-//! The member that has the client's connection sends the requests of one round, waits for all their answers, and decides what
-//! the next round is. Nothing is locked in between: a write that depends on an earlier answer carries a condition, which its
-//! primary checks atomically with it ([`crate::commands`], `CLUSTER KEY-…`). Nothing is undone either: a command that stops after
-//! it has written something answers `INDOUBT`. See docs/decisions/0067-commands-in-rounds.md.
+//! The member with the client's connection coordinates. It sends the requests of one step, waits
+//! for all replies, and then decides on the next step. No locks are held between steps. Instead, a
+//! write that depends on an earlier reply carries a condition that its primary checks atomically
+//! (the `CLUSTER KEY-…` commands in [`crate::commands`]). There is no rollback either: a command
+//! that stops after a write replies `INDOUBT`. See docs/design/forwarding.md.
 //!
-//! A procedure sees RESP replies only. A request without an answer appears as the error that a client would be told.
+//! A multi-step command sees only RESP replies. A request that got no reply appears as the error
+//! that a client would receive.
 
 mod conditional;
 mod copy;
@@ -25,7 +27,7 @@ use crate::routing::merge::Tally;
 use crate::routing::split::{self, words_of};
 use crate::session::resp::RespSession;
 
-/// Where keys are.
+/// Maps keys to slots and slots to primaries.
 #[derive(Clone, Copy)]
 pub(crate) struct Placement<'a> {
     pub(crate) seed: HashSeed,
@@ -33,7 +35,7 @@ pub(crate) struct Placement<'a> {
 }
 
 impl Placement<'_> {
-    /// The first of `slots`, if all have the same primary.
+    /// Returns the first of `slots` if they all have the same primary.
     fn together(&self, slots: &[Slot]) -> Option<Slot> {
         let (&first, rest) = slots.split_first()?;
         let primary = (self.primary_of)(first);
@@ -41,13 +43,13 @@ impl Placement<'_> {
     }
 }
 
-/// What the primary of a slot is to execute: a command, or a transaction.
+/// A command or transaction for the primary of a slot.
 #[derive(Debug)]
 pub(crate) struct Request {
     pub(crate) slot: Slot,
     pub(crate) namespace: NamespaceId,
     pub(crate) bytes: Vec<u8>,
-    /// Whether it may change an entry, and so must not be sent twice.
+    /// Whether the request may change an entry, and so must not be sent twice.
     pub(crate) is_write: bool,
 }
 
@@ -61,26 +63,26 @@ impl Request {
     }
 }
 
-/// What a procedure wants done.
+/// The next action of a multi-step command.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// These requests are executed, in any order; there is at least one.
+    /// Execute these requests in any order. There is at least one.
     Round(Vec<Request>),
-    /// It is over, and this is the client's reply.
+    /// The command is finished. Send this reply to the client.
     Reply(Vec<u8>),
 }
 
 impl Next {
-    /// The reply of a command that stops after it has come so far.
+    /// Returns the `INDOUBT` reply for a command that stops after partial progress.
     fn in_doubt(tally: Tally, cause: &str) -> Self {
         Self::Reply(error(&tally.text(cause)))
     }
 }
 
-/// A command between two rounds.
+/// The state of a multi-step command between steps.
 #[derive(Debug)]
 pub(crate) enum MultiStepCommand {
-    /// One member has all its keys and executes it as it is.
+    /// One member has all the keys and executes the command unchanged.
     Whole,
     /// `COPY`, `RENAME` or `RENAMENX`.
     Copy(copy::Copying),
@@ -91,7 +93,8 @@ pub(crate) enum MultiStepCommand {
 }
 
 impl MultiStepCommand {
-    /// Whether a command on `slots`, which this member cannot execute, is a procedure.
+    /// Returns whether a command on `slots` that this member cannot execute itself must run as a
+    /// multi-step command.
     pub(crate) fn is_needed(id: CommandId, slots: &[Slot], session: &RespSession) -> bool {
         match id.command().routing {
             Routing::MultiStep(Steps::Watch) => true,
@@ -104,11 +107,11 @@ impl MultiStepCommand {
         }
     }
 
-    /// Begins a command for which one [is needed](Self::is_needed).
+    /// Starts a command for which [`Self::is_needed`] is true.
     ///
     /// # Errors
     ///
-    /// [`Failure`]: its arguments are wrong, or it cannot be executed on several members.
+    /// [`Failure`] if the arguments are invalid or the command cannot span several members.
     pub(crate) fn begin(
         (id, args): (CommandId, Args<'_>),
         session: &RespSession,
@@ -132,7 +135,8 @@ impl MultiStepCommand {
         copy::begin((id, args), namespace, seed)
     }
 
-    /// Takes the answers of a round, one for each request and in their order.
+    /// Consumes the replies of a step, one per request and in request order, and returns the next
+    /// action.
     pub(crate) fn advance(&mut self, mut answers: Vec<Vec<u8>>, session: &mut RespSession) -> Next {
         match self {
             Self::Whole => Next::Reply(answers.pop().unwrap_or_default()),
@@ -142,12 +146,13 @@ impl MultiStepCommand {
         }
     }
 
-    /// Whether the answer of its present round is a value that it would have to hold. Nothing was written then.
+    /// Returns whether the current step reads a value that the coordinator has to buffer. Nothing
+    /// has been written at that point.
     pub(crate) fn awaits_value(&self) -> bool {
         matches!(self, Self::Copy(copying) if copying.is_reading())
     }
 
-    /// The bytes that it keeps for later rounds.
+    /// Returns the number of bytes retained for later steps.
     pub(crate) fn held_len(&self) -> usize {
         match self {
             Self::Whole => 0,
@@ -158,19 +163,19 @@ impl MultiStepCommand {
     }
 }
 
-/// An error as a reply.
+/// Encodes `text` as a RESP error.
 pub(crate) fn error(text: &str) -> Vec<u8> {
     let mut bytes = Vec::new();
     Encoder::new(&mut bytes, Protocol::Two).error(text);
     bytes
 }
 
-/// Why a request failed, given an answer that is none of those it was sent for.
+/// A failed request, derived from an error or an otherwise unexpected reply.
 #[derive(Debug)]
 struct Failed {
-    /// The text of the error, its code first.
+    /// The error text, starting with its code.
     text: String,
-    /// Whether it may have been executed.
+    /// Whether the request may have been executed.
     is_in_doubt: bool,
 }
 
@@ -186,12 +191,13 @@ impl Failed {
         Self { is_in_doubt: Fault::told_by(answer) == Some(Fault::InDoubt), text }
     }
 
-    /// The reply of a command that has written nothing.
+    /// Returns the reply for a command that has not written anything.
     fn reply(&self) -> Next {
         Next::Reply(error(&self.text))
     }
 
-    /// The cause, for a command that is done in part. Only the code is kept: the rest may say that nothing was done.
+    /// Returns the cause to report for a partially applied command. Keeps only the error code,
+    /// because the message may claim that nothing was executed.
     fn cause(&self) -> String {
         if self.is_in_doubt {
             return "a write was not acknowledged".into();

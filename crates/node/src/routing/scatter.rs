@@ -1,18 +1,20 @@
-//! A request that other members execute, whole or in parts.
+//! Tracks a request that other members execute, as a whole or in parts.
 //!
-//! Each part goes to the primary of its slot, or to a member for all its slots. What was certainly not executed is sent
-//! again, by the newest map; what may have been executed is sent again only if it changes nothing.
+//! Each part goes to the primary of its slot, or to one member for all of that member's slots. A
+//! part that was definitely not executed is resent using the newest map. A part that may have been
+//! executed is resent only if it is a read.
 //!
 //! ```text
-//!            it is sent                    an answer
+//!               sent                          reply
 //!   Unsent ────────────▶ Sent ──────────────────────▶ Answered
-//!     ▲                    │ it was not sent, or another is the primary
+//!     ▲                    │ send failed, or another member is the primary
 //!     ├────────────────────┤
-//!     │ a read is lost     │ a write is lost
+//!     │ read lost          │ write lost
 //!     └────────────────────┴──▶ Failed
 //! ```
 //!
-//! One whose answer has no room, there or here, is `PutOff`, and `Unsent` again when [`crate::session::reply_queue::reservation`] says so.
+//! If either node lacks memory for the reply, the part becomes `PutOff`.
+//! [`crate::session::reply_queue::reservation`] decides when it returns to `Unsent`.
 
 use std::collections::BTreeSet;
 
@@ -32,39 +34,42 @@ use crate::routing::split::Kind;
 use crate::session::reply_queue::reservation::{Claim, PATIENCE};
 use crate::session::reply_queue::{ACK_TIMEOUT, HOLD, RETRY_EVERY, Words};
 
-/// A request that is with a member whose slot was taken over is given up after this: that it was not even sent would have been
-/// told by then.
+/// Time after which a request to a member whose slot has failed over is considered lost. A failure
+/// to send the request would have been reported by then.
 pub(crate) const DESERTED: Duration = Duration::from_millis(100);
 
-/// How many members that join while a command on all slots is under way can be asked as well; with more it is refused.
+/// Maximum number of members that can be added to a command on all slots while it is in flight. If
+/// more join, the command fails.
 const NEWCOMERS_MAX: usize = 4;
 
-/// An answer of at most so many bytes is always kept: it may tell the outcome of a write.
+/// Replies up to this many bytes are always kept, because they may report the outcome of a write.
 const SHORT_ANSWER_LEN: usize = 256;
 
-/// The most parts of a request that are under way, counted from the first that is not over; the others wait.
+/// Maximum number of parts in flight, counted from the first unfinished part.
 const WINDOW: usize = 1024;
 
-/// Who is to execute a part.
+/// The destination of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
     /// The primary of a slot.
     Slot(Slot),
-    /// A member, if it has something to say.
+    /// A specific member. It is skipped if the map shows that its reply would be empty.
     Member(Member, About),
 }
 
-/// What a member is asked about.
+/// The subject of a request to a specific member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum About {
-    /// The slots that it is primary of; this is the answer of one that is primary of none.
+    /// The slots for which the member is the primary. The bytes are the reply of a member without
+    /// such slots.
     Slots(&'static [u8]),
-    /// Itself, in an array: one that has copies alone has a load, and may have begun operations.
+    /// The member itself, reported in an array. Even a member with only backups has a load and may
+    /// have started operations.
     Itself,
 }
 
 impl About {
-    /// The answer of `member`, if it need not be asked for it.
+    /// Returns the reply of `member` if it follows from the map, so that no request is needed.
     fn known_answer(self, member: Member, view: &View) -> Option<&'static [u8]> {
         match self {
             Self::Slots(nothing) => (!is_primary(view, member)).then_some(nothing),
@@ -73,51 +78,56 @@ impl About {
     }
 }
 
-/// A request, or a part of one.
+/// A forwarded request, or one part of it.
 #[derive(Clone, Debug)]
 pub(crate) struct Part {
-    /// The frame that asks for it.
+    /// The encoded request frame.
     frame: Vec<u8>,
     to: Route,
-    /// Whether it may change something.
+    /// Whether the part may change data.
     is_write: bool,
-    /// Whether it is a write that is asked for anew although it may have been done.
+    /// Whether the part is a write that is being repeated although it may already have been
+    /// applied.
     may_be_done: bool,
     state: State,
 }
 
 #[derive(Clone, Debug)]
 enum State {
-    /// It is to be sent, once a map of at least this index is known, and not before this time.
+    /// Waiting to be sent, which requires a map of at least this index and happens no earlier than
+    /// this time.
     Unsent(MapIdx, Instant),
-    /// It was sent to this member, by this map if it is about all its slots, at this time.
+    /// In flight: the member, the map index (0 unless the part is routed to a member) and the send
+    /// time.
     Sent(Member, MapIdx, Instant),
-    /// There was no room for its answer, and nothing was changed. It is not sent before this time.
+    /// Deferred for lack of memory for the reply, without any effect. It is resent no earlier than
+    /// this time.
     PutOff(Instant),
-    /// This is the answer.
+    /// Completed with this reply.
     Answered(Vec<u8>),
-    /// There will be none.
+    /// Failed without a reply.
     Failed(Fault),
 }
 
 impl Part {
-    /// A part that was not sent yet.
+    /// Creates an unsent part.
     pub(crate) fn new(frame: Vec<u8>, to: Route, is_write: bool) -> Self {
         let state = State::Unsent(MapIdx(0), Instant(0));
         Self { frame, to, is_write, may_be_done: false, state }
     }
 
-    /// Whether it was never sent.
+    /// Returns whether the part has never been sent.
     fn is_new(&self) -> bool {
         matches!(self.state, State::Unsent(MapIdx(0), Instant(0)))
     }
 
-    /// Whether it is answered, or will not be.
+    /// Returns whether the part has a reply or has failed.
     fn is_over(&self) -> bool {
         matches!(self.state, State::Answered(_) | State::Failed(_))
     }
 
-    /// Whether it is with a member that another has taken the slot over from: an answer may never come.
+    /// Returns whether the part is in flight to a member whose slot has failed over, so that a
+    /// reply may never arrive.
     fn is_deserted(&self, view: &View, now: Instant) -> bool {
         let (State::Sent(to, _, at), Route::Slot(slot)) = (&self.state, self.to) else {
             return false;
@@ -126,8 +136,10 @@ impl Part {
         config.primary != Some(*to) && !config.is_clean && now.since(*at) >= DESERTED
     }
 
-    /// It was not executed, and is to be sent again once a map of index `idx` is known. Not at once: while nothing changes,
-    /// whoever has turned it away turns it away again, be it this member itself.
+    /// Schedules a part that was not executed to be resent once map `idx` is known.
+    ///
+    /// The retry is delayed, because the member that rejected the part (possibly this one) will
+    /// reject it again until something changes.
     fn send_again(&mut self, idx: MapIdx) {
         let after = match self.state {
             State::Sent(.., at) => at.after(RETRY_EVERY),
@@ -137,14 +149,14 @@ impl Part {
         self.state = State::Unsent(idx, after);
     }
 
-    /// It is to be sent again once a map of index `idx` is known, whatever has become of it.
+    /// Schedules the part to be resent once map `idx` is known, even if it was already executed.
     fn repeat(&mut self, idx: MapIdx) {
         let was_sent = matches!(self.state, State::Sent(..) | State::Answered(_));
         self.may_be_done |= self.is_write && was_sent;
         self.send_again(idx);
     }
 
-    /// Why it has no answer, if it is waited for no longer.
+    /// Returns the fault to report if the wait for this part ends now, or `None` if it has a reply.
     fn fault(&self) -> Option<Fault> {
         match self.state {
             State::Answered(_) => None,
@@ -155,7 +167,7 @@ impl Part {
         }
     }
 
-    /// Its answer, or the error that says why it has none.
+    /// Returns the part's reply, or the encoded error if there is none.
     fn into_answer(self, words: &impl Words) -> Vec<u8> {
         if let State::Answered(bytes) = self.state {
             return bytes;
@@ -165,7 +177,7 @@ impl Part {
         out.bytes
     }
 
-    /// What it was sent for may have been done or not.
+    /// Handles an unknown outcome: a write fails as in doubt, and a read is resent.
     fn lose(&mut self) {
         if self.is_write {
             self.state = State::Failed(Fault::InDoubt);
@@ -174,7 +186,8 @@ impl Part {
         }
     }
 
-    /// Sends it, if somebody is known who can execute it; `is_late`: it is not tried any longer.
+    /// Sends the part if a live member can execute it. If `is_late`, the retry period is over and
+    /// the part fails instead.
     fn send(
         &mut self,
         (now, is_late): (Instant, bool),
@@ -185,7 +198,8 @@ impl Part {
         let (to, map) = match self.to {
             Route::Slot(slot) => (view.map.slot(slot).primary, MapIdx(0)),
             Route::Member(member, about) => {
-                // By a map between two that members are asked by, each may have nothing in its turn.
+                // Do not skip a member based on an outdated map. With different maps, every member
+                // could appear to have no slots.
                 let known = about.known_answer(member, view).filter(|_| idx <= view.map.idx);
                 if let Some(answer) = known {
                     self.state = State::Answered(answer.to_vec());
@@ -197,7 +211,7 @@ impl Part {
         if is_late {
             self.state = State::Failed(Fault::NotServed);
         } else if now < after {
-            // It is looked at again by then.
+            // Too early to retry. The session is polled again by then.
         } else if let Some(to) = to.filter(|to| idx <= view.map.idx && view.map.is_alive(*to)) {
             let mut frame = self.frame.clone();
             set_map(&mut frame, map);
@@ -207,53 +221,56 @@ impl Part {
     }
 }
 
-/// What stands for an answer that is one too many.
+/// Returns the error that replaces a part's reply once the total reply is too long.
 fn too_long() -> State {
     State::Answered(format!("-{REPLIES_TOO_LONG}\r\n").into_bytes())
 }
 
-/// How many members may come to be asked beside those of `parts`. Of a transaction each command's answers have their places:
-/// nobody can.
+/// Returns how many parts may be added for members that join later. A transaction allows none,
+/// because each of its commands has a fixed number of parts.
 fn newcomers_max(parts: &[Part], merge: &Merge) -> usize {
     let is_of_members = parts.iter().any(|part| matches!(part.to, Route::Member(..)));
     if is_of_members && !matches!(merge, Merge::Each(_)) { NEWCOMERS_MAX } else { 0 }
 }
 
-/// Whether `member` is the primary of any slot.
+/// Returns whether `member` is the primary of any slot.
 fn is_primary(view: &View, member: Member) -> bool {
     view.map.configs().any(|(config, _)| config.primary == Some(member))
 }
 
-/// A procedure that waits for the answers of a round.
+/// A multi-step command that is waiting for the replies of a step.
 #[derive(Debug)]
 pub(crate) struct Running {
     pub(crate) procedure: MultiStepCommand,
-    /// The number of its client's connection.
+    /// Index of the client's connection.
     pub(crate) connection: usize,
-    /// Whether the client wants no reply.
+    /// Whether the client has turned replies off.
     pub(crate) is_silent: bool,
 }
 
-/// The parts of a request, and what makes one reply of their answers.
+/// The parts of a forwarded request and the rule for merging their replies.
 #[derive(Debug)]
 pub(crate) struct Scatter {
     parts: Vec<Part>,
     merge: Merge,
-    /// The map by which those about all slots of a member were sent last: which slots are whose must be the same for all.
+    /// Index of the map last used for the parts that are routed to members. All of them must use
+    /// the same slot assignment.
     by: MapIdx,
-    /// The most parts that there can be: each has a ticket, and all tickets are given at once.
+    /// Maximum number of parts. Each part needs a ticket, and all tickets are reserved up front.
     tickets: usize,
-    /// Who takes the answers instead of the client, if the parts are a round.
+    /// The multi-step command that receives the replies instead of the client, if the parts are one
+    /// of its steps.
     running: Option<Box<Running>>,
-    /// Whether the request touches more than one slot: the routes of its parts need not name all of them.
+    /// Whether the request touches more than one slot. The routes of its parts may not name all of
+    /// those slots.
     pub(crate) is_wide: bool,
-    /// The bytes of the answers that were kept.
+    /// Total bytes of the retained replies.
     pub(crate) answered_len: usize,
-    /// How many of the first parts are known to be over.
+    /// Number of leading parts that are known to be finished.
     over: usize,
-    /// Whether an answer has come since the last look.
+    /// Whether a reply has arrived since the last poll.
     has_moved: bool,
-    /// Since when room for an answer is waited for, and when it was looked for last.
+    /// When the wait for reply memory began, and when memory was last checked.
     awaits_room: Option<(Instant, Instant)>,
 }
 
@@ -274,84 +291,85 @@ impl Scatter {
         }
     }
 
-    /// A round of a procedure.
+    /// Creates one step of a multi-step command.
     pub(crate) fn of_round(parts: Vec<Part>, running: Box<Running>) -> Self {
         Self { running: Some(running), ..Self::new(parts, Merge::One) }
     }
 
-    /// Whether they are a round of a procedure.
+    /// Returns whether the parts are a step of a multi-step command.
     pub(crate) fn are_round(&self) -> bool {
         self.running.is_some()
     }
 
-    /// The procedure of a round, and each part's answer or the error that says why it has none.
+    /// Returns the multi-step command of this step, and each part's reply or error.
     pub(crate) fn into_answers(self, words: &impl Words) -> Option<(Box<Running>, Vec<Vec<u8>>)> {
         Some((self.running?, self.parts.into_iter().map(|part| part.into_answer(words)).collect()))
     }
 
-    /// Gives each part its ticket: `first` and those after it, as many as [`Scatter::tickets`].
+    /// Assigns consecutive tickets to the parts, starting at `first`. The caller must have reserved
+    /// [`Scatter::tickets`] of them.
     pub(crate) fn set_tickets(&mut self, first: Ticket) {
         for (number, part) in (0..).zip(&mut self.parts) {
             set_ticket(&mut part.frame, ticket_after(first, number));
         }
     }
 
-    /// Says which parts write, if they are commands of a transaction.
+    /// Sets which parts are writes, for the commands of a transaction.
     pub(crate) fn set_kinds(&mut self, kinds: &[Kind]) {
         for (part, &kind) in self.parts.iter_mut().zip(kinds) {
             part.is_write = kind != Kind::Read;
         }
     }
 
-    /// How many tickets it takes.
+    /// Returns the number of tickets to reserve.
     pub(crate) fn tickets(&self) -> u32 {
         u32::try_from(self.tickets).unwrap_or(u32::MAX)
     }
 
-    /// One read of `slot`, whose frame gets its ticket here.
+    /// Creates a single read of `slot` and writes `ticket` into its frame.
     pub(crate) fn of_read(frame: Vec<u8>, ticket: Ticket, slot: Slot) -> Self {
         let mut parts = Self::new(vec![Part::new(frame, Route::Slot(slot), false)], Merge::One);
         parts.set_tickets(ticket);
         parts
     }
 
-    /// Whether all that follows them on their connection has to wait.
+    /// Returns whether all later requests of the connection must wait for this one.
     pub(crate) fn are_spread(&self) -> bool {
         self.parts.len() > 1 || self.is_wide || self.are_round()
     }
 
-    /// Whether they are several and may change something, which can be done in part.
+    /// Returns whether this is a write with several parts, which can be partially applied.
     pub(crate) fn are_divided_write(&self) -> bool {
         self.parts.len() > 1 && self.are_writes()
     }
 
-    /// The bytes that are kept to be sent again, or for later rounds.
+    /// Returns the bytes retained for resending or for later steps.
     pub(crate) fn held_len(&self) -> usize {
         let later = self.running.as_ref().map_or(0, |running| running.procedure.held_len());
         later + self.parts.iter().map(|part| part.frame.len()).sum::<usize>()
     }
 
-    /// Whether they may change something.
+    /// Returns whether any part may change data.
     pub(crate) fn are_writes(&self) -> bool {
         self.parts.iter().any(|part| part.is_write)
     }
 
-    /// Whether each is answered, or will not be.
+    /// Returns whether every part has a reply or has failed.
     pub(crate) fn are_over(&self) -> bool {
         self.parts[self.over..].iter().all(Part::is_over)
     }
 
-    /// Whether any is to be sent.
+    /// Returns whether any part in the window is waiting to be sent.
     pub(crate) fn are_to_be_sent(&self) -> bool {
         self.window().any(|part| matches!(part.state, State::Unsent(..) | State::PutOff(_)))
     }
 
-    /// Whether any waits for room for its answer.
+    /// Returns whether any part in the window is deferred for lack of reply memory.
     pub(crate) fn are_put_off(&self) -> bool {
         self.window().any(|part| matches!(part.state, State::PutOff(_)))
     }
 
-    /// Those that may be under way.
+    /// Returns the parts that are allowed to be in flight.
     fn window(&self) -> impl Iterator<Item = &Part> {
         self.parts[self.over..].iter().take(WINDOW)
     }
@@ -360,24 +378,29 @@ impl Scatter {
         self.over += self.parts[self.over..].iter().take_while(|part| part.is_over()).count();
     }
 
-    /// Whether the answers are as long as a reply may be. A round has at most one long answer of each member.
+    /// Returns whether the replies exceed the maximum reply length. A step is exempt, because it
+    /// has at most one long reply per member.
     fn are_full(&self) -> bool {
         self.answered_len > REPLY_LEN_MAX && !self.are_round()
     }
 
-    /// What an answer to part `number`, by `map`, needs wherever its reply stands; `None`: it is a read's, which can be dropped.
+    /// Returns the memory claim for a reply to part `number` under `map`, if it does not depend on
+    /// the position in the reply queue. Returns `None` for the reply to a read, which can be
+    /// discarded.
     pub(crate) fn claim(&self, number: usize, map: MapIdx) -> Option<Claim> {
         let is_awaited = |part: &&Part| matches!(part.state, State::Sent(_, by, _) if by == map);
         let part = self.parts.get(number).filter(is_awaited).filter(|_| !self.are_full());
         let Some(part) = part else { return Some(Claim::Nothing) };
-        // The checks of a transaction end its watches.
+        // The checks of a transaction end its watches, so they cannot be repeated.
         let is_check = self.running.as_ref().is_some_and(|it| !it.procedure.awaits_value());
         (part.is_write || is_check).then_some(Claim::Spare)
     }
 
-    /// Has those that were put off sent again if there is room, or fail if that was waited for too long; whether they are sent.
+    /// Schedules deferred parts for resending if memory is available, or fails them if the wait has
+    /// timed out. Returns whether they can be resent.
     pub(crate) fn resume(&mut self, now: Instant, has_room: impl FnOnce() -> bool) -> bool {
-        // Nobody looks while the client takes no answers, and that time is not counted.
+        // This is not called while the client is not reading replies, and that time does not count
+        // toward the timeout.
         let waiting = self.awaits_room.filter(|(_, last)| now.since(*last) < ACK_TIMEOUT);
         let since = waiting.map_or(now, |(since, _)| since);
         self.awaits_room = Some((since, now));
@@ -388,7 +411,8 @@ impl Scatter {
         for part in self.parts[self.over..].iter_mut().take(WINDOW) {
             match part.state {
                 State::PutOff(_) if is_in_vain => part.state = State::Failed(Fault::NotServed),
-                // It is sent at once or stays as it is: before the next look its time could be over.
+                // Resume a part only if it can be sent now. Otherwise its retry period could end
+                // before the next poll.
                 State::PutOff(after) if after <= now => part.send_again(MapIdx(0)),
                 State::PutOff(_)
                 | State::Unsent(..)
@@ -400,12 +424,12 @@ impl Scatter {
         !is_in_vain
     }
 
-    /// The answer of part `number` was dropped.
+    /// Records that the reply to part `number` was discarded.
     pub(crate) fn lose_answer(&mut self, number: usize) {
         self.parts.get_mut(number).into_iter().for_each(Part::lose);
     }
 
-    /// Whether a request that touches one of `slots` would overtake one of them.
+    /// Returns whether a request on any of `slots` would overtake one of the parts.
     pub(crate) fn are_ahead(&self, slots: &[Slot]) -> bool {
         self.parts.iter().any(|part| match part.to {
             Route::Slot(slot) => slots.contains(&slot),
@@ -413,9 +437,11 @@ impl Scatter {
         })
     }
 
-    /// A member has answered part `number`, by `map`. Whether that was waited for.
+    /// Handles a member's reply to part `number`, which was sent under `map`. Returns whether the
+    /// reply was expected.
     pub(crate) fn answer(&mut self, number: usize, map: MapIdx, outcome: Outcome<'_>) -> bool {
-        // Of one command in parts, what one did counts for what the client is told; those of a transaction are each on their own.
+        // In a split command, a fault in one part affects the whole reply. The commands of a
+        // transaction fail independently.
         let is_divided = self.parts.len() > 1 && !matches!(self.merge, Merge::Each(_));
         let is_full = self.are_full();
         let Some(part) = self.parts.get_mut(number) else { return false };
@@ -439,9 +465,10 @@ impl Scatter {
             }
             (Outcome::Later, _) => part.state = State::PutOff(at.after(RETRY_EVERY)),
             (Outcome::Elsewhere(idx), Route::Slot(_)) => part.send_again(idx),
-            // It is behind. Were the others asked again by the same map, their first answers would pass for the second.
+            // The member's map is behind, so retry only this part. If the others were resent under
+            // the same map, their first replies would be mistaken for the second.
             (Outcome::Elsewhere(idx), Route::Member(..)) if idx <= by => part.send_again(idx),
-            // Which slots are whose has changed: all members are asked again, by one map.
+            // The slot assignment has changed, so resend to all members under one map.
             (Outcome::Elsewhere(idx), Route::Member(..)) => {
                 part.send_again(idx);
                 self.ask_members_again(idx);
@@ -450,7 +477,8 @@ impl Scatter {
         true
     }
 
-    /// Has all members asked for their slots, once a map of at least `idx` is known.
+    /// Schedules the parts that are routed to members to be resent once a map of at least `idx` is
+    /// known.
     fn ask_members_again(&mut self, idx: MapIdx) {
         let of_members = |part: &&mut Part| {
             let is_repeated = !part.is_new() && !matches!(part.state, State::Failed(_));
@@ -462,7 +490,8 @@ impl Scatter {
         self.move_window();
     }
 
-    /// The first part of the command that a transaction has come to: to repeat an earlier one would put it behind that.
+    /// Returns the index of the first part of the transaction's current command. Repeating an
+    /// earlier command would reorder it after this one.
     fn command_start(&self) -> usize {
         let Merge::Each(commands) = &self.merge else { return 0 };
         let ends = commands.iter().scan(0, |end, (_, count)| {
@@ -472,7 +501,8 @@ impl Scatter {
         ends.take_while(|&end| end <= self.over).last().unwrap_or(0)
     }
 
-    /// Has members asked that have become primaries since the others were: they have slots of theirs now.
+    /// Adds a part for each member that has become a primary since the request was split, because
+    /// it now owns slots that other members had.
     fn ask_newcomers(&mut self, view: &View) {
         let is_asked = |parts: &[Part], member| {
             parts.iter().any(|part| matches!(part.to, Route::Member(asked, _) if asked == member))
@@ -496,7 +526,8 @@ impl Scatter {
         }
     }
 
-    /// Has what is not answered fail: a write may have been done by those who were asked before.
+    /// Fails all parts that have no reply. Writes fail as in doubt, because an earlier attempt may
+    /// have been applied.
     fn give_up(&mut self) {
         let is_open = |part: &&mut Part| !matches!(part.state, State::Answered(_));
         for part in self.parts.iter_mut().filter(is_open) {
@@ -505,7 +536,7 @@ impl Scatter {
         }
     }
 
-    /// Part `number` was not sent. Whether that was waited for.
+    /// Handles a failure to send part `number`. Returns whether the part was in flight.
     pub(crate) fn was_not_sent(&mut self, number: usize) -> bool {
         let part = self.parts.get_mut(number);
         let Some(part) = part.filter(|part| matches!(part.state, State::Sent(..))) else {
@@ -515,14 +546,16 @@ impl Scatter {
         true
     }
 
-    /// What was sent to `member` may be lost, or its answer. Whether anything was.
+    /// Handles the possible loss of requests to `member` or of their replies. Returns whether any
+    /// part was affected.
     pub(crate) fn lose(&mut self, member: Member) -> bool {
         let is_with = |part: &&mut Part| matches!(part.state, State::Sent(to, ..) if to == member);
         let lost = self.parts.iter_mut().filter(is_with);
         lost.map(Part::lose).count() > 0
     }
 
-    /// Sends what is to be sent, by the newest map; `since`: when its time has begun.
+    /// Sends all parts that are due, using the newest map. `since` is the start of the retry
+    /// period.
     pub(crate) fn look(
         &mut self,
         (now, since): (Instant, &mut Instant),
@@ -530,7 +563,7 @@ impl Scatter {
         send: &mut impl FnMut(Member, Vec<u8>),
     ) {
         if std::mem::take(&mut self.has_moved) && self.window().any(Part::is_new) {
-            // Parts that have waited for others have all the time that those had.
+            // Parts that were waiting for earlier ones get a full retry period of their own.
             *since = now;
         }
         let is_to_be_sent = |part: &Part| {
@@ -547,7 +580,8 @@ impl Scatter {
         self.send_window((now, now.since(*since) >= HOLD), view, send);
     }
 
-    /// Sends the parts that need not wait for others; `is_late`: they are not tried any longer.
+    /// Sends the parts that do not have to wait for others. If `is_late`, the retry period is over
+    /// and unsent parts fail.
     fn send_window(
         &mut self,
         (now, is_late): (Instant, bool),
@@ -571,7 +605,8 @@ impl Scatter {
             }
             part.send((now, is_late), view, send);
             self.over += usize::from(number == self.over && part.is_over());
-            // It may yet be sent again, and later commands of its transaction must not overtake it.
+            // This part may still be resent, and later commands of the transaction must not
+            // overtake it.
             if are_queued && !part.is_over() {
                 let Route::Slot(slot) = part.to else { break };
                 barred.insert(slot);
@@ -579,7 +614,7 @@ impl Scatter {
         }
     }
 
-    /// Appends the one reply that the answers make.
+    /// Appends the merged reply, or the error if a part failed.
     pub(crate) fn answer_client(self, words: &impl Words, is_head: bool, out: &mut Output) {
         let fault = self.parts.iter().find_map(Part::fault);
         let is_divided_write = self.are_divided_write();

@@ -1,7 +1,7 @@
-//! What a command touches, and how one that touches slots of several members is done in parts.
+//! Determines which slots a command touches, and splits a command that spans several members.
 //!
-//! A part is a command of its own for one slot, or for all slots of one member; [`crate::routing::merge`] makes one reply of their
-//! answers. What is done in parts is atomic in each slot, and no more than that.
+//! Each part is a complete command for one slot, or for all slots of one member.
+//! [`crate::routing::merge`] combines the replies. A split command is atomic only within each slot.
 
 use std::collections::BTreeMap;
 
@@ -17,16 +17,16 @@ use crate::routing::merge::Merge;
 use crate::session::queue::Queue;
 use crate::session::reply_queue::{About, Route};
 
-/// What a request touches.
+/// The data that a request touches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Scope {
-    /// No entry: the connection, or the node that it is with.
+    /// No entries, only the connection or the local node.
     Session,
-    /// Keys of one slot.
+    /// Keys in one slot.
     Slot(Slot),
-    /// Keys of several slots, in ascending order.
+    /// Keys in several slots, listed in ascending order.
     Slots(Vec<Slot>),
-    /// Entries of all slots.
+    /// Entries in all slots.
     Everywhere,
 }
 
@@ -41,7 +41,7 @@ impl Scope {
         }
     }
 
-    /// The slots whose keys it touches, if these are named.
+    /// Returns the slots of the request's keys. The result is empty for a keyless request.
     pub(crate) fn slots(&self) -> &[Slot] {
         match self {
             Self::Slot(slot) => std::slice::from_ref(slot),
@@ -51,7 +51,7 @@ impl Scope {
     }
 }
 
-/// What a command touches, given its words.
+/// Returns the scope of a command.
 pub(crate) fn scope(id: CommandId, args: Args<'_>, seed: HashSeed) -> Scope {
     let command = id.resolve(args.get(1));
     if matches!(command.routing, Routing::AllSlots { .. } | Routing::AllNodes) {
@@ -67,23 +67,23 @@ pub(crate) fn scope(id: CommandId, args: Args<'_>, seed: HashSeed) -> Scope {
     }
 }
 
-/// Whether a command may change what is stored, given its words.
+/// Returns whether a command may change stored data.
 pub(crate) fn is_write(id: CommandId, args: Args<'_>) -> bool {
     id.resolve(args.get(1)).is_write()
 }
 
-/// What a command does, as far as the length of its answer goes.
+/// Classification of a command for backpressure on long replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// It changes nothing: a long answer can be dropped, and asked for again.
+    /// Changes nothing, so a long reply can be discarded and requested again.
     Read,
-    /// It may change something, and its answer is short.
+    /// May change data, and has a short reply.
     Write,
-    /// It may change something, and answer with a value.
+    /// May change data and return a value.
     Exchange,
 }
 
-/// The kind of a command, given its words.
+/// Classifies a command by its name and arguments.
 pub(crate) fn kind(id: CommandId, args: Args<'_>) -> Kind {
     let command = id.resolve(args.get(1));
     let returns_value = match command.returns_value {
@@ -98,7 +98,7 @@ pub(crate) fn kind(id: CommandId, args: Args<'_>) -> Kind {
     }
 }
 
-/// What the commands of a transaction touch together.
+/// Returns the combined scope of a transaction's commands and watched keys.
 pub(crate) fn scope_of_queue(
     queue: &Queue,
     watched: impl Iterator<Item = Slot>,
@@ -116,20 +116,22 @@ pub(crate) fn scope_of_queue(
     Scope::of_slots(slots)
 }
 
-/// A part of a command: who is to execute it, and its words.
+/// One part of a command: its destination and its RESP encoding.
 pub(crate) type PartOf = (Route, Vec<u8>);
 
-/// The parts of a request, how their answers become one, and the kind of each if they are commands of a transaction.
+/// The parts of a request, the rule for merging their replies and, for a transaction, the kind of
+/// each part.
 pub(crate) type Divided = (Vec<PartOf>, Merge, Vec<Kind>);
 
-/// The keys' secret, and the members that hold entries.
+/// The key hash seed and the members that hold data.
 pub(crate) type Among<'a> = (HashSeed, &'a [Member]);
 
-/// Divides a command among slots and members; how its answers become one.
+/// Splits a command by slot or by member. Returns the parts and the rule for merging their replies.
 ///
 /// # Errors
 ///
-/// [`Failure`]: its parts would depend on one another ([`crate::routing::multi_step`]), or a key lacks its value.
+/// [`Failure`] if the parts would depend on each other ([`crate::routing::multi_step`]), or if a
+/// key has no value argument.
 pub(crate) fn split(
     id: CommandId,
     args: Args<'_>,
@@ -198,11 +200,11 @@ fn split_by_keys(
     Ok((parts.collect(), merge_of(command, combine, places, seed)))
 }
 
-/// Divides the commands of a transaction: each is executed on its own.
+/// Splits the commands of a transaction, each of which is then executed independently.
 ///
 /// # Errors
 ///
-/// [`Failure`]: one of them cannot be.
+/// [`Failure`] if a command cannot be executed that way.
 pub(crate) fn split_queue(queue: &Queue, (seed, members): Among<'_>) -> Result<Divided, Failure> {
     let (mut parts, mut commands, mut kinds) = (Vec::new(), Vec::new(), Vec::new());
     let home = queue.iter().find_map(|(id, args)| scope(id, args, seed).slots().first().copied());
@@ -224,12 +226,12 @@ pub(crate) fn split_queue(queue: &Queue, (seed, members): Among<'_>) -> Result<D
     Ok((parts, Merge::Each(commands), kinds))
 }
 
-/// Whether a queued command without keys has the same effect at any member.
+/// Returns whether a queued keyless command has the same effect on every member.
 pub(crate) fn is_answered_anywhere(id: CommandId) -> bool {
     id.command().routing == Routing::AnyNode
 }
 
-/// A transaction as one request: `MULTI`, its commands, `EXEC`.
+/// Encodes a transaction as one request: `MULTI`, the queued commands and `EXEC`.
 pub(crate) fn transaction(queue: &Queue) -> Vec<u8> {
     let mut bytes = words_of(&[b"MULTI"]);
     for (_, args) in queue.iter() {
@@ -239,13 +241,13 @@ pub(crate) fn transaction(queue: &Queue) -> Vec<u8> {
     bytes
 }
 
-/// A command as a client writes it.
+/// Encodes a decoded command as RESP.
 pub(crate) fn whole(args: Args<'_>) -> Vec<u8> {
     let words: Vec<&[u8]> = (0..args.len()).map(|idx| args.get(idx)).collect();
     words_of(&words)
 }
 
-/// The command that has these words.
+/// Encodes a list of arguments as a RESP command.
 pub(crate) fn words_of(words: &[&[u8]]) -> Vec<u8> {
     let mut bytes = Vec::new();
     command(&mut bytes, words);

@@ -1,17 +1,18 @@
-//! The state of a connection that speaks HTTP.
+//! The state of an HTTP connection.
 
 use ringhold_wire::http::decode::Decoder;
 use ringhold_wire::http::prefix_cache::Repeat;
 
-/// What is kept between the requests of a connection.
+/// The state that is kept between the requests of an HTTP connection.
 #[derive(Debug, Default)]
 pub(crate) struct HttpSession {
-    /// Where the search for the end of a head stopped.
+    /// Remembers how far the search for the end of the request head has got.
     pub(crate) decoder: Decoder,
-    /// The last plain read, which most requests repeat.
+    /// The last plain read. Most requests have the same form.
     pub(crate) repeat: Repeat,
-    /// Whether the client was told to send the body of the request that is coming in.
+    /// Whether `100 Continue` was sent for the current request.
     pub(crate) is_continued: bool,
-    /// Whether another member has let the client in.
+    /// Whether requests are already authorized, because they come from another member or from this
+    /// process.
     pub(crate) is_trusted: bool,
 }

@@ -1,15 +1,20 @@
-//! Large values on their way from a client into the store's pages.
+//! Streams large values from a client into the store's pages.
 //!
-//! A value of [`STREAMED_LEN_MIN`] bytes and more that is not all there when a turn ends is given its pages at once
-//! ([`ShardState::begin_large`](crate::shard::ShardCell::begin_large)), and the connection is read straight into
-//! them from then on: the value is never gathered in a buffer, and it is charged to the store while it comes in. Of its
-//! request the connection keeps the part before the value, with a value of no bytes in its place, so that it can be
-//! decoded like any other once the rest has arrived. When there is no room for the value, its bytes are dropped as they
-//! come and the request is answered with the reason. A command with several values receives them one after another; one
-//! that finds no room while others are under way is gathered like a short one, since its own may be what it would wait for. What
-//! is added to a value is gathered then, too.
+//! If a value of at least [`STREAMED_LEN_MIN`] bytes is incomplete at the end of a batch, its pages
+//! are allocated immediately ([`ShardState::begin_large`](crate::shard::ShardState::begin_large))
+//! and the connection is read directly into them. The value never passes through a buffer and is
+//! charged to the store while it arrives. The connection keeps the part of the request before the
+//! value, with an empty value as a placeholder, so that the request can be decoded normally once
+//! the rest has arrived.
 //!
-//! The body of a request that a worker does not read itself is received by [`Body`], whether its length is known or not.
+//! If there is no memory for the value, its bytes are discarded as they arrive and the request
+//! fails with the reason. A command with several values receives them one after another. If one of
+//! them finds the memory taken by uploads in progress, it is buffered like a short value, because
+//! it might otherwise wait for the command's own earlier values. Data that is added to an existing
+//! value is also buffered in that case.
+//!
+//! [`Body`] receives the body of a request that a worker does not read itself, whether or not its
+//! length is known.
 
 use std::ops::Range;
 
@@ -26,30 +31,30 @@ use crate::args::LargeArg;
 use crate::shard::Key;
 use crate::shard::access::{ShardLocks, with_room};
 
-/// The shortest value that is received into pages, in bytes.
+/// Minimum length of a value that is streamed into pages, in bytes.
 pub const STREAMED_LEN_MIN: usize = 64 * 1024;
 
-/// The longest part of a request before a value that is received into pages, in bytes. It is copied once per value: a client
-/// may not have much copied by sending little.
+/// Maximum length of the request bytes before a streamed value. They are copied once per value, so
+/// this limit keeps a client from causing large copies with little input.
 pub(crate) const BEFORE_LEN_MAX: usize = 256 * 1024;
 
-/// A value that is being received, and those of the same command before it.
+/// A value that is being streamed, together with the earlier values of the same command.
 #[derive(Debug)]
 pub(crate) struct Incoming {
-    /// The values before it, which are whole.
+    /// The earlier values, which are complete.
     before: Vec<LargeArg>,
-    /// Which argument of its command it is; 0 for the body of an HTTP request.
+    /// Index of the value among the command's arguments, or 0 for an HTTP body.
     arg: usize,
-    /// Its pages, or why there are none.
+    /// The value's pages, or the reason why it is being discarded.
     pages: Result<LargeWriter, UpdateError>,
-    /// Its length, in bytes.
+    /// Total length of the value, in bytes.
     len: usize,
-    /// The bytes that have not arrived.
+    /// Number of bytes that have not arrived yet.
     remaining: usize,
 }
 
 impl Incoming {
-    /// Makes room for a value of `len` bytes of `key`.
+    /// Allocates pages for a value of `len` bytes for `key`, evicting entries if necessary.
     pub(crate) fn begin<C: ShardLocks>(
         cells: &C,
         key: Key<'_>,
@@ -64,44 +69,48 @@ impl Incoming {
         Self { before: Vec::new(), arg, pages, len, remaining: len }
     }
 
-    /// Whether it could be received once others are.
+    /// Returns whether the allocation failed only temporarily, and could succeed once other uploads
+    /// finish.
     pub(crate) fn is_crowded_out(&self) -> bool {
         matches!(self.pages, Err(UpdateError::Full { retry: true }))
     }
 
-    /// The same value, behind those that have come of its command.
+    /// Attaches the values that were received earlier for the same command.
     pub(crate) fn after(self, before: Self) -> Self {
         Self { before: before.into_args(), ..self }
     }
 
-    /// A value of `len` bytes that is dropped as it comes: its sender may not write.
+    /// Creates a value of `len` bytes that is discarded as it arrives, because the client may not
+    /// write it.
     pub(crate) fn dropped(arg: usize, len: usize) -> Self {
         let pages = Err(UpdateError::Full { retry: false });
         Self { before: Vec::new(), arg, pages, len, remaining: len }
     }
 
-    /// A value that is dropped as it comes, because it is longer than any may be.
+    /// Creates a value that is discarded as it arrives, because it exceeds the maximum value
+    /// length.
     pub(crate) fn too_long(arg: usize, len: usize, max: usize) -> Self {
         Self { pages: Err(UpdateError::TooLarge { len, max }), ..Self::dropped(arg, len) }
     }
 
-    /// Whether it is refused wherever its key is.
+    /// Returns whether the value exceeds the maximum length, so that any node would reject it.
     pub(crate) fn is_too_long(&self) -> bool {
         matches!(self.pages, Err(UpdateError::TooLarge { .. }))
     }
 
-    /// The bytes that have arrived.
+    /// Returns the number of bytes received, including earlier values.
     pub(crate) fn received_len(&self) -> usize {
         let len_of = |arg: &LargeArg| arg.writer.as_ref().map_or(0, LargeWriter::len);
         self.before.iter().map(len_of).sum::<usize>() + self.len - self.remaining
     }
 
-    /// Whether all of it has arrived.
+    /// Returns whether the whole value has arrived.
     pub(crate) fn is_whole(&self) -> bool {
         self.remaining == 0
     }
 
-    /// Where its next bytes belong; `None` when they are dropped, or all are there.
+    /// Returns the buffer for the next bytes, or `None` if the value is complete or being
+    /// discarded.
     pub(crate) fn spare(&mut self) -> Option<&mut [u8]> {
         let remaining = self.remaining;
         let spare = self.pages.as_mut().ok().filter(|_| remaining > 0)?.spare();
@@ -109,7 +118,7 @@ impl Incoming {
         Some(&mut spare[..len])
     }
 
-    /// Notes that `len` bytes were put where [`Incoming::spare`] said.
+    /// Records that `len` bytes were written into [`Incoming::spare`].
     pub(crate) fn advance(&mut self, len: usize) {
         if let Ok(pages) = &mut self.pages {
             pages.advance(len);
@@ -117,7 +126,7 @@ impl Incoming {
         }
     }
 
-    /// Takes what belongs to it from the front of `bytes`; how many that were.
+    /// Consumes the leading part of `bytes` that belongs to the value, and returns its length.
     pub(crate) fn take(&mut self, bytes: &[u8]) -> usize {
         let len = self.remaining.min(bytes.len());
         if let Ok(pages) = &mut self.pages {
@@ -127,7 +136,7 @@ impl Incoming {
         len
     }
 
-    /// The values as arguments, in their order.
+    /// Converts the values into command arguments, in order.
     pub(crate) fn into_args(self) -> Vec<LargeArg> {
         let mut args = self.before;
         args.push(match self.pages {
@@ -138,7 +147,8 @@ impl Incoming {
     }
 }
 
-/// Which command an argument is of that it waits for, and its key, if that is a value which can be received apart from the rest.
+/// Returns the command and the range of the key if the argument that the decoder is waiting for is
+/// a value that can be streamed.
 pub(crate) fn value_awaited(
     rest: &[u8],
     awaited: &Awaited<'_>,
@@ -149,29 +159,33 @@ pub(crate) fn value_awaited(
     Some((id, awaited.args.get(key)?.clone()))
 }
 
-/// Whether a command may bring several values that are received into pages.
+/// Returns whether a command can have several streamed values.
 pub(crate) fn has_many_values(id: CommandId) -> bool {
     id.command().streamed == Streamed::Pairs
 }
 
-/// Whether a value of a command is gathered while others take the room for it.
+/// Returns whether a command's value is buffered instead of streamed when other uploads occupy the
+/// memory.
 pub(crate) fn may_be_gathered(id: CommandId) -> bool {
     matches!(id.command().streamed, Streamed::Pairs | Streamed::Fragment(_))
 }
 
-/// Whether a value for `slot` is put into pages of this node as it comes; one that another member is to have is gathered
-/// and sent there whole, and so is the one of a command whose other keys may be elsewhere.
+/// Returns whether a value for `slot` is streamed into this node's pages.
+///
+/// A value for another member is buffered and forwarded whole. In a cluster, the same applies if
+/// the command has other keys (`has_others`), because they may be on other members.
 #[must_use]
 pub fn is_received_here<C: ShardLocks>(cells: &C, slot: Slot, has_others: bool) -> bool {
     let cell = cells.read(cells.shard_of(slot));
     cell.is_alone() || !has_others && cell.is_ours(slot)
 }
 
-/// The body of a request that brings a value and comes by another way than a worker's, on its way into the store's pages.
+/// An HTTP request body that is streamed into the store's pages by a caller other than a worker's
+/// event loop.
 ///
-/// Memory is charged to the store page by page as bytes come, or at once when the length is known; dropping it gives all
-/// back. What finds no room is dropped, and [`Session::http_with`](crate::session::Session::http_with) answers with the
-/// reason.
+/// Memory is charged to the store page by page, or all at once if the length is known. Dropping the
+/// body releases it. If memory runs out, the body is discarded and the session from
+/// [`Session::http_with`](crate::session::Session::http_with) responds with the reason.
 #[derive(Debug)]
 pub struct Body {
     namespace: NamespaceId,
@@ -181,7 +195,7 @@ pub struct Body {
 }
 
 impl Body {
-    /// The body of a request on `key`; `len`: its length in bytes, if that is known.
+    /// Starts receiving the body of a request for `key`. `len` is its length in bytes, if known.
     pub fn begin<C: ShardLocks>(cells: &C, key: Key<'_>, len: Option<usize>, now: Now) -> Self {
         let Key { namespace, at, .. } = key;
         let mut cell = cells.write(cells.shard_of(at.slot));
@@ -191,7 +205,8 @@ impl Body {
         Self { namespace, at, pages, filled: 0 }
     }
 
-    /// Takes the next bytes. False when there is no room for them: the request can be answered, whatever else comes.
+    /// Appends `bytes`. Returns false if there is no memory for them, in which case the request can
+    /// be answered without reading the rest of the body.
     #[must_use]
     pub fn write<C: ShardLocks>(&mut self, cells: &C, bytes: &[u8], now: Now) -> bool {
         let len = self.filled.saturating_add(bytes.len());
@@ -211,19 +226,19 @@ impl Body {
         true
     }
 
-    /// The bytes that it took.
+    /// Returns the number of bytes written.
     #[must_use]
     pub fn len(&self) -> usize {
         self.filled
     }
 
-    /// Whether it took none.
+    /// Returns whether no bytes have been written.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.filled == 0
     }
 
-    /// The body as a value that has come.
+    /// Converts the body into a completely received value.
     pub(crate) fn into_incoming(mut self) -> Incoming {
         if let Ok(pages) = &mut self.pages {
             pages.truncate();

@@ -1,14 +1,18 @@
-//! Long requests that are gathered: while bytes are surely missing, what comes is put behind what is there and looked at no
-//! further, so that each byte of a request is copied a constant number of times however slowly it arrives.
+//! Buffers long requests that arrive in pieces.
+//!
+//! While bytes are known to be missing, new input is appended without being decoded. Each byte of a
+//! request is therefore copied a constant number of times, however slowly the request arrives.
 
 use crate::limits::COMMAND_LEN_MAX;
 use crate::session::{ProtocolState, Session};
 
-/// Shorter requests are decoded with each of their pieces: that costs less than knowing better.
+/// Requests shorter than this many bytes are decoded again after every read, which is cheaper than
+/// computing the missing length.
 const GATHERED_LEN_MIN: usize = 32 * 1024;
 
-/// How many bytes must come until the request that `rest` begins with can be whole; 0: unknown, or not worth it. `rest` is
-/// what the session's decoder saw last.
+/// Returns how many more bytes must arrive before the request at the start of `rest` can be
+/// complete. Returns 0 if that is unknown or the request is short. `rest` must be the input that
+/// the session's decoder saw last.
 pub(crate) fn missing_len(session: &mut Session, rest: &[u8], value_len_max: usize) -> usize {
     if rest.len() < GATHERED_LEN_MIN {
         return 0;
@@ -16,7 +20,7 @@ pub(crate) fn missing_len(session: &mut Session, rest: &[u8], value_len_max: usi
     match &mut session.speaks {
         ProtocolState::Resp(resp) => {
             let missing = resp.decoder.missing_len(rest, resp.limits(value_len_max));
-            // One byte over the limit is enough to be refused.
+            // One byte over the limit is enough to reject the command.
             missing.min((COMMAND_LEN_MAX + 1).saturating_sub(rest.len()))
         }
         ProtocolState::Http(http) => match http.decoder.decode(rest) {

@@ -1,4 +1,4 @@
-//! The commands that wait for `EXEC`.
+//! The commands queued between `MULTI` and `EXEC`.
 
 use std::ops::Range;
 
@@ -6,11 +6,10 @@ use ringhold_wire::resp::table::CommandId;
 
 use crate::args::Args;
 
-/// The most bytes that the commands of one transaction may have, arguments and their bookkeeping.
+/// Maximum size of a transaction in bytes, including arguments and bookkeeping.
 pub(crate) const QUEUE_LEN_MAX: usize = 64 * 1024 * 1024;
 
-/// What the bookkeeping of an argument takes beside its bytes, and of a command beside its arguments, with what vectors
-/// have to spare.
+/// Bookkeeping overhead per argument and per command, in bytes, including spare vector capacity.
 const ARG_LEN: usize = 32;
 const COMMAND_LEN: usize = 48;
 
@@ -20,14 +19,14 @@ pub(crate) struct Queue {
     bytes: Vec<u8>,
     /// The arguments of all commands, as ranges of `bytes`.
     args: Vec<Range<usize>>,
-    /// Each command and its arguments, as a range of `args`.
+    /// Each command with its arguments, as a range of `args`.
     commands: Vec<(CommandId, Range<usize>)>,
-    /// Whether a command could not be queued: `EXEC` will refuse.
+    /// Whether queuing a command failed, which makes `EXEC` abort.
     pub(crate) is_broken: bool,
 }
 
 impl Queue {
-    /// Adds a command; false when the transaction would be too long.
+    /// Queues a command. Returns false if the transaction would exceed [`QUEUE_LEN_MAX`].
     #[must_use]
     pub(crate) fn push(&mut self, id: CommandId, args: Args<'_>) -> bool {
         let more: usize = (0..args.len()).map(|idx| args.get(idx).len() + ARG_LEN).sum();
@@ -44,17 +43,17 @@ impl Queue {
         true
     }
 
-    /// The bytes that it takes.
+    /// Returns the memory that the queue uses, in bytes.
     pub(crate) fn held_len(&self) -> usize {
         self.bytes.len() + ARG_LEN * self.args.len() + COMMAND_LEN * self.commands.len()
     }
 
-    /// How many commands wait.
+    /// Returns the number of queued commands.
     pub(crate) fn len(&self) -> usize {
         self.commands.len()
     }
 
-    /// The commands in order.
+    /// Returns the commands in order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (CommandId, Args<'_>)> {
         self.commands.iter().map(|(id, range)| {
             (*id, Args { input: &self.bytes, ranges: &self.args[range.clone()] })

@@ -1,14 +1,16 @@
-//! The replies of a connection that cannot leave yet, and those behind them.
+//! Keeps a connection's pending replies in request order.
 //!
-//! A reply waits until what it tells is committed (section 6.1 of docs/design/replication.md), or until the members that
-//! execute its request have answered. Replies leave in the order of their requests. What a reply waits for has a ticket: a
-//! number of its worker's, in the order in which they are given.
+//! A reply waits until the state that it reveals is committed (section 6.1 of
+//! docs/design/replication.md), or until the members that execute its request have replied. Later
+//! replies wait behind it. Each awaited event has a ticket, a number that the worker issues
+//! sequentially.
 //!
-//! Most are `+OK` of writes that came together, each of which waits for its own commit. They are one row here, whose parts leave as
-//! those of many would.
+//! Most pending replies are `+OK` for pipelined writes, each waiting for its own commit. Such a run
+//! is stored as one entry, but its replies are released as if they were separate.
 //!
-//! Bounds: a connection with [`REPLIES_MAX`] replies here, or [`TEXT_LEN_MAX`] bytes of them, executes nothing more until
-//! some have left. What other members answer is bounded in [`long`].
+//! Limits: a connection with [`REPLIES_MAX`] queued replies or [`TEXT_LEN_MAX`] bytes of them
+//! executes no more requests until some have been released. [`reservation`] limits the replies from
+//! other members.
 
 pub(crate) mod reservation;
 #[cfg(test)]
@@ -32,47 +34,47 @@ pub(crate) use crate::routing::scatter::{About, Part, Route, Running, Scatter};
 use reservation::ANSWERS_LEN_MAX;
 pub(crate) use reservation::{Claim, Resume};
 
-/// The most replies that wait on one connection.
+/// Maximum number of queued replies per connection.
 const REPLIES_MAX: usize = 4096;
-/// The most bytes of replies that wait on one connection, beyond those of its last turn.
+/// Maximum bytes of queued replies per connection, not counting its latest batch.
 const TEXT_LEN_MAX: usize = 1024 * 1024;
-/// The most bytes of requests that others execute, of one connection, before the last one.
+/// Maximum bytes of forwarded requests per connection, not counting the latest request.
 const FRAMES_LEN_MAX: usize = 8 * 1024 * 1024;
-/// A request that nobody can execute now is tried again for so long.
+/// How long a request that no member can execute is retried.
 pub(crate) const HOLD: Duration = Duration::from_secs(1);
-/// A write that was executed is acknowledged within this, or in doubt.
+/// Time after which an executed write that has not been acknowledged is reported as in doubt.
 pub(crate) const ACK_TIMEOUT: Duration = Duration::from_secs(5);
-/// Between two looks at requests that nobody can execute now.
+/// Interval between retries of a request that no member can execute.
 pub(crate) const RETRY_EVERY: Duration = Duration::from_millis(5);
 
-/// What a reply waits for.
+/// The event that a reply waits for.
 #[derive(Debug)]
 pub(crate) enum Waits {
-    /// That the replies before it have left.
+    /// Only the release of earlier replies.
     Turn,
-    /// That operations are committed, a ticket each.
+    /// The commit of one or more operations, with one ticket each.
     Commits {
-        /// How many are not.
+        /// Number of operations not yet committed.
         left: u32,
-        /// Whether its request may have changed something.
+        /// Whether the request may have changed data.
         is_write: bool,
-        /// The request of a read, for the next primary: should this member cease to be the primary before, what was read is
-        /// void.
+        /// For a read, the request to send to the next primary. The reply is invalid if this member
+        /// stops being the primary before the commit.
         again: Option<Box<Scatter>>,
     },
-    /// That writes are committed, a ticket each: their replies are alike, and follow one another.
+    /// The commits of consecutive writes whose replies have the same length, with one ticket each.
     Writes {
-        /// How many there are, [`WRITES_MAX`] at most.
+        /// Number of writes, at most [`WRITES_MAX`].
         count: u32,
-        /// Those that are not committed, a bit each from the lowest on.
+        /// Bit mask of the uncommitted writes. The lowest bit is the first write.
         missing: u64,
     },
-    /// That other members have answered, a ticket for each part.
+    /// Replies from other members, with one ticket per part.
     Others(Box<Scatter>),
 }
 
 impl Waits {
-    /// How many tickets it takes.
+    /// Returns the number of tickets that the entry uses.
     pub(crate) fn tickets(&self) -> u32 {
         match self {
             Self::Turn => 0,
@@ -82,7 +84,7 @@ impl Waits {
         }
     }
 
-    /// How many replies wait for it.
+    /// Returns the number of client replies in the entry.
     fn replies(&self) -> usize {
         if let Self::Writes { count, .. } = self { *count as usize } else { 1 }
     }
@@ -103,41 +105,45 @@ impl Waits {
     }
 }
 
-/// The most writes whose replies are one row.
+/// Maximum number of write replies in one queue entry.
 const WRITES_MAX: u32 = u64::BITS;
 
-/// What may leave since something has happened that was waited for.
+/// Indicates which replies an event has made ready to send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// Nothing more than before.
+    /// No additional replies.
     Nothing,
-    /// Some replies, and others that came with them soon after: it takes less to send them together.
+    /// Some replies of a run of writes. The others should follow shortly, and sending them together
+    /// is cheaper.
     Some,
-    /// Whatever there is.
+    /// An entry has completed, so send all replies that are ready.
     All,
 }
 
-/// A reply on its way into the backlog.
+/// The metadata of a pending reply.
 #[derive(Debug)]
 pub(crate) struct Waiting {
-    /// The first of its tickets.
+    /// The first of its ticket numbers.
     pub(crate) first: u32,
     pub(crate) waits: Waits,
-    /// Whether the client wants no reply.
+    /// Whether the client has turned replies off.
     pub(crate) is_silent: bool,
-    /// Whether it wants a head without a body.
+    /// Whether the request is an HTTP `HEAD`, whose response has no body.
     pub(crate) is_head: bool,
 }
 
 impl Waiting {
-    /// The reply of a write, which waits for one commit.
+    /// Creates the entry for a write that waits for one commit.
     pub(crate) fn of_write(first: u32) -> Self {
         let waits = Waits::Writes { count: 1, missing: 1 };
         Self { first, waits, is_silent: false, is_head: false }
     }
 
-    /// Takes in the reply of a write that came next, has the next ticket, and is as long as each of the `len` bytes that are here; false: it is to
-    /// stand for itself.
+    /// Extends a run of write replies, `len` bytes in total, by a reply of `next` bytes. The new
+    /// write must directly follow the run and have the next ticket.
+    ///
+    /// Returns false if the reply needs its own entry, because its length differs or the run is
+    /// full.
     pub(crate) fn join(&mut self, len: usize, next: usize) -> bool {
         let Waits::Writes { count, missing } = &mut self.waits else { return false };
         if *count >= WRITES_MAX || next * *count as usize != len {
@@ -155,21 +161,22 @@ struct Reply {
     tickets: u32,
     fault: Option<Fault>,
     since: Instant,
-    /// The bytes of its request that are kept.
+    /// Bytes retained for resending the request.
     held_len: usize,
-    /// The bytes of it among the backlog's.
+    /// Number of bytes that the reply occupies in the queue's `text`.
     len: usize,
-    /// The large values in it; their places are counted from its first byte.
+    /// The reply's large values, with offsets relative to its first byte.
     inserts: Vec<Insert>,
 }
 
 impl Reply {
-    /// The first ticket after its own.
+    /// Returns the first ticket number after those of this entry.
     fn ticket_next(&self) -> u32 {
         self.waiting.first.wrapping_add(self.tickets)
     }
 
-    /// Takes out the writes that are committed before the first that is not; how many replies that are, and their bytes.
+    /// Removes the leading committed writes from a partially committed run. Returns their number
+    /// and the total length of their replies.
     fn part_with_done(&mut self) -> Option<(u32, usize)> {
         let Waits::Writes { count, missing } = &mut self.waiting.waits else { return None };
         let done = missing.trailing_zeros();
@@ -185,7 +192,7 @@ impl Reply {
         Some((done, len))
     }
 
-    /// Whether it may leave once those before it have.
+    /// Returns whether the reply can be sent once the earlier replies have been.
     fn is_over(&self) -> bool {
         self.fault.is_some()
             || match &self.waiting.waits {
@@ -197,33 +204,34 @@ impl Reply {
     }
 }
 
-/// The replies of one connection, oldest first.
+/// The pending replies of one connection, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyQueue {
     replies: VecDeque<Reply>,
     text: VecDeque<u8>,
-    /// How many replies the rows are.
+    /// Number of client replies in all entries.
     count: usize,
-    /// How many replies are others' to make.
+    /// Number of entries that wait for other members.
     asked: usize,
-    /// The bytes of requests that may have to be sent again.
+    /// Bytes of requests retained for resending.
     frames_len: usize,
-    /// The bytes that other members have answered.
+    /// Bytes of replies received from other members.
     answers_len: usize,
-    /// Whether any request was put off since it was last empty.
+    /// Whether any request has been deferred since the queue was last empty.
     has_put_off: bool,
 }
 
-/// How a client is told what no shard says.
+/// Encodes replies that do not come from a shard in the client's protocol.
 pub(crate) trait Words {
-    /// The version of RESP in which answers are merged.
+    /// Returns the RESP version for merged replies.
     fn protocol(&self) -> Protocol;
-    /// Appends the answer of a request that failed; `is_head`: without a body.
+    /// Appends the error reply for `fault`. If `is_head`, an HTTP response has no body.
     fn fault(&self, fault: Fault, is_head: bool, out: &mut Output);
 }
 
 impl ReplyQueue {
-    /// Whether the connection has to wait until replies have left.
+    /// Returns whether the queue has reached a limit, so that the connection must wait until
+    /// replies have been released.
     pub(crate) fn is_crowded(&self) -> bool {
         self.count >= REPLIES_MAX
             || self.text.len() >= TEXT_LEN_MAX
@@ -231,28 +239,28 @@ impl ReplyQueue {
             || self.answers_len >= ANSWERS_LEN_MAX
     }
 
-    /// Whether no reply is here.
     pub(crate) fn is_empty(&self) -> bool {
         self.replies.is_empty()
     }
 
-    /// The bytes that it takes.
+    /// Returns the memory that the queue uses, in bytes.
     pub(crate) fn held_len(&self) -> usize {
         self.text.len() + self.frames_len + self.answers_len
     }
 
-    /// Those of them that other members have answered.
+    /// Returns the bytes of buffered replies from other members.
     pub(crate) fn answers_len(&self) -> usize {
         self.answers_len
     }
 
-    /// Whether a request is with other members.
+    /// Returns whether any entry is a request that was forwarded to other members.
     #[inline]
     pub(crate) fn has_asked(&self) -> bool {
         self.asked > 0
     }
 
-    /// Whether a request that would be answered at once has to wait for those before it.
+    /// Returns whether a new request must check its ordering against the queue, which rules out the
+    /// fast path.
     #[inline]
     pub(crate) fn is_behind(&self) -> bool {
         self.has_asked() || self.is_crowded()
@@ -263,18 +271,20 @@ impl ReplyQueue {
         pending.filter_map(|reply| reply.waiting.waits.others())
     }
 
-    /// Whether a request that touches one of `slots` has to wait: an earlier one on it is with another member, and must
-    /// not be overtaken.
+    /// Returns whether a request on any of `slots` must wait, because it would overtake an earlier
+    /// forwarded request.
     pub(crate) fn is_ahead(&self, slots: &[Slot]) -> bool {
         self.has_asked() && self.others().any(|parts| parts.are_ahead(slots))
     }
 
-    /// Whether a request on several slots is with other members, or one goes on in rounds: what follows it waits.
+    /// Returns whether a multi-slot request or a multi-step command is in flight, which blocks all
+    /// later requests.
     pub(crate) fn is_spread(&self) -> bool {
         self.has_asked() && self.others().any(Scatter::are_spread)
     }
 
-    /// Whether a command in rounds, or a write in parts, is under way. Nothing is executed behind one, so it is the last.
+    /// Returns whether a multi-step command or a split write is in progress. Such a command blocks
+    /// later requests, so it is always the last entry.
     pub(crate) fn must_go_on(&self) -> bool {
         let Some(last) = self.replies.back() else { return false };
         let is_open =
@@ -282,13 +292,13 @@ impl ReplyQueue {
         last.waiting.waits.others().is_some_and(is_open)
     }
 
-    /// Makes room for so many replies more, and so many bytes of them.
+    /// Reserves capacity for `count` more replies and `len` more bytes.
     pub(crate) fn reserve(&mut self, count: usize, len: usize) {
         self.replies.reserve(count);
         self.text.reserve(len);
     }
 
-    /// Adds a reply, or part of one, that waits for nothing but those before it.
+    /// Appends reply bytes that wait only for earlier replies.
     pub(crate) fn push_ready(&mut self, bytes: &[u8], inserts: &[Insert], at: usize, now: Instant) {
         if !bytes.is_empty() || !inserts.is_empty() {
             let first = self.replies.back().map_or(0, Reply::ticket_next);
@@ -298,7 +308,8 @@ impl ReplyQueue {
         }
     }
 
-    /// Adds a reply that waits: these bytes, which begin at `at` of a turn's output as the places of `inserts` count.
+    /// Appends a pending reply. `at` is the offset of `bytes` in the batch's output, to which the
+    /// offsets in `inserts` are relative.
     pub(crate) fn push(
         &mut self,
         waiting: Waiting,
@@ -310,7 +321,8 @@ impl ReplyQueue {
         if self.replies.len() == 1
             && let Some(only) = self.replies.front_mut().filter(|only| only.tickets == 0)
         {
-            // Nobody had a ticket when it came: tickets are counted from the first row's.
+            // Tickets are counted from the first entry, and this one was queued without a ticket to
+            // start from.
             only.waiting.first = waiting.first;
         }
         self.text.extend(bytes);
@@ -330,16 +342,17 @@ impl ReplyQueue {
         });
     }
 
-    /// Where the reply is that has this ticket, or would be.
+    /// Returns the index of the entry that has, or would have, ticket `number`.
     fn row_of(&self, number: u32) -> Option<usize> {
-        // Tickets are given in the order of replies, and a number is used again only after four billion others.
+        // Tickets increase in reply order, and a number is reused only after four billion others.
         let base = self.replies.front()?.waiting.first;
         let number = number.wrapping_sub(base);
         let is_before = |reply: &Reply| reply.ticket_next().wrapping_sub(base) <= number;
         Some(self.replies.partition_point(is_before))
     }
 
-    /// The reply that has this ticket, and which of its tickets it is.
+    /// Returns the unfinished entry that has ticket `number`, and the ticket's index within that
+    /// entry.
     fn find(&mut self, number: u32) -> Option<(&mut Reply, usize)> {
         let at = self.row_of(number)?;
         let base = self.replies.front()?.waiting.first;
@@ -349,7 +362,8 @@ impl ReplyQueue {
         Some((reply, part as usize))
     }
 
-    /// What a ticket stood for has happened. Whether replies may leave, or something is to be sent.
+    /// Handles the outcome of the commit with ticket `number`. Returns whether this made replies or
+    /// a retry ready to send.
     pub(crate) fn release(&mut self, number: u32, release: Release) -> Progress {
         let Some((reply, part)) = self.find(number) else { return Progress::Nothing };
         if let Waits::Writes { missing, .. } = &mut reply.waiting.waits {
@@ -371,7 +385,8 @@ impl ReplyQueue {
         }
     }
 
-    /// Makes row `at` one for each of its writes, which come to different ends.
+    /// Splits the run of writes at index `at` into one entry per write, because their outcomes
+    /// differ.
     #[cold]
     fn take_apart(&mut self, at: usize) {
         let Some(Waits::Writes { count, missing }) =
@@ -400,7 +415,8 @@ impl ReplyQueue {
             (Release::Done, kept) => {
                 *left -= 1;
                 *again = kept;
-                // A command on all slots waits for thousands.
+                // Report progress only for the last commit, because a command on all slots waits
+                // for thousands.
                 return *left == 0;
             }
             (Release::InDoubt, _) => reply.fault = Some(Fault::InDoubt),
@@ -413,7 +429,7 @@ impl ReplyQueue {
         true
     }
 
-    /// Another member has answered. Whether the session is to be looked at.
+    /// Handles a reply from another member. Returns whether the session needs to be polled.
     pub(crate) fn answer(&mut self, number: u32, map: MapIdx, outcome: Outcome<'_>) -> bool {
         let found = self.find(number);
         let parts = found.and_then(|(reply, part)| Some((reply.waiting.waits.others_mut()?, part)));
@@ -425,20 +441,23 @@ impl ReplyQueue {
         is_awaited
     }
 
-    /// What was to be sent with this ticket was not, and will not be. Whether the session is to be looked at.
+    /// Handles a failure to send the request with ticket `number`. Returns whether the session
+    /// needs to be polled.
     pub(crate) fn was_not_sent(&mut self, number: u32) -> bool {
         let found = self.find(number);
         let parts = found.and_then(|(reply, part)| Some((reply.waiting.waits.others_mut()?, part)));
         parts.is_some_and(|(parts, part)| parts.was_not_sent(part))
     }
 
-    /// What was sent to `member` and is not answered may have been executed or not. Whether the session is to be looked at.
+    /// Marks all unanswered requests to `member` as having an unknown outcome. Returns whether the
+    /// session needs to be polled.
     pub(crate) fn lose(&mut self, member: Member) -> bool {
         let others = self.replies.iter_mut().filter_map(|reply| reply.waiting.waits.others_mut());
         others.filter_map(|parts| parts.lose(member).then_some(())).count() > 0
     }
 
-    /// Sends what is to be sent, by the newest map, and gives up what waited for too long.
+    /// Sends the forwarded requests that are due, using the newest map, and fails entries that have
+    /// timed out.
     pub(crate) fn look(
         &mut self,
         now: Instant,
@@ -457,7 +476,7 @@ impl ReplyQueue {
             && !self.replies[at].waiting.waits.others().is_some_and(Scatter::are_put_off)
         {
             if let Waits::Writes { .. } = self.replies[at].waiting.waits {
-                // Some of them may be over.
+                // Some writes of the run may already be committed.
                 self.take_apart(at);
                 continue;
             }
@@ -472,7 +491,8 @@ impl ReplyQueue {
         }
     }
 
-    /// Takes out the round of a procedure, if there is one and it is over. To be called before [`ReplyQueue::leave`].
+    /// Removes and returns the current step of a multi-step command if it has completed. Call this
+    /// before [`ReplyQueue::leave`].
     #[inline]
     pub(crate) fn take_round(&mut self) -> Option<Box<Scatter>> {
         if !self.has_asked() {
@@ -488,7 +508,7 @@ impl ReplyQueue {
         Some(parts)
     }
 
-    /// When to look at it again, whatever comes.
+    /// Returns when the queue must be polled next, even if no event arrives.
     pub(crate) fn care_at(&self, now: Instant) -> Option<Instant> {
         if self.has_asked() && self.others().any(Scatter::are_to_be_sent) {
             return Some(now.after(RETRY_EVERY));
@@ -498,9 +518,9 @@ impl ReplyQueue {
         Some(if self.has_asked() { end.min(now.after(DESERTED)) } else { end })
     }
 
-    /// Hands out the replies that may leave.
+    /// Moves the replies that are ready to `out`, in order.
     pub(crate) fn leave(&mut self, words: &impl Words, out: &mut Output) {
-        // The bytes of those that have left.
+        // Number of bytes of `text` that have been released.
         let mut left = 0;
         while let Some(reply) = self.replies.pop_front_if(|reply| reply.is_over()) {
             let (start, inserts) = (out.bytes.len(), out.inserts.len());
@@ -510,7 +530,7 @@ impl ReplyQueue {
             let own = left..left + reply.len;
             left = own.end;
             match (reply.fault, waits) {
-                // Each part knows what it means that its time is over.
+                // Ignore the entry's fault, because each part derives its own error from a timeout.
                 (_, Waits::Others(parts)) => {
                     self.asked -= 1;
                     self.answers_len -= parts.answered_len;
@@ -541,7 +561,7 @@ impl ReplyQueue {
     }
 }
 
-/// Appends a part of the text.
+/// Appends the range `part` of `text` to `out`.
 fn copy(text: &VecDeque<u8>, part: Range<usize>, out: &mut Vec<u8>) {
     let (front, back) = text.as_slices();
     let of_back = |at: usize| at.saturating_sub(front.len());

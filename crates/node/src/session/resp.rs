@@ -1,4 +1,4 @@
-//! The state of a connection that speaks RESP.
+//! The state of a RESP connection.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,80 +17,83 @@ use crate::session::large_value::value_awaited;
 use crate::session::queue::Queue;
 use crate::shard::watch::Token;
 
-/// The most keys that one connection may watch.
+/// Maximum number of keys that one connection can watch.
 pub(crate) const WATCHED_MAX: usize = 16_384;
-/// What a watched key takes beside its bytes: the row here and the one in its shard.
+/// Overhead per watched key in bytes, for its entries in the session and in its shard.
 const WATCHED_LEN: usize = 192;
 
-/// What a RESP connection has agreed on.
+/// The options and transaction state of a RESP connection.
 #[derive(Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "what a client may choose, in any combination")]
 pub struct RespSession {
-    /// What others may know of it.
+    /// The state that is visible to other connections.
     pub record: Arc<ClientRecord>,
-    /// The version of the protocol.
+    /// The negotiated RESP version.
     pub protocol: Protocol,
-    /// The database that `SELECT` chose.
+    /// The database chosen with `SELECT`.
     pub namespace: NamespaceId,
     /// Whether the client may execute commands.
     pub is_authenticated: bool,
-    /// Whether a password is asked for at all.
+    /// Whether the client has to authenticate.
     pub is_password_required: bool,
-    /// What becomes of its answers.
+    /// The `CLIENT REPLY` mode.
     pub replies: Replies,
-    /// Its reads do not count as use of a key: `CLIENT NO-TOUCH`.
+    /// Whether `CLIENT NO-TOUCH` is on, so that reads do not count as accesses to a key.
     pub is_no_touch: bool,
-    /// Whether it is shown the cluster as Redis Cluster shows its own: keys of other nodes are answered with where they are.
+    /// Whether the connection uses the Redis Cluster protocol, in which requests for keys on other
+    /// nodes are redirected.
     pub is_cluster_view: bool,
-    /// Whether, on the cluster view, another node than a key's may answer reads of it: `READONLY`.
+    /// Whether a Redis Cluster client has sent `READONLY`, which lets nodes other than the primary
+    /// serve its reads.
     pub(crate) is_read_only: bool,
-    /// The transaction that `MULTI` opened.
+    /// The transaction opened by `MULTI`.
     pub(crate) queue: Option<Box<Queue>>,
     /// The keys that the next `EXEC` depends on, by namespace and hash.
     pub(crate) watched: BTreeMap<(NamespaceId, u64), Watched>,
-    /// The bytes that they take.
+    /// Memory used by `watched`, in bytes.
     pub(crate) watched_len: usize,
-    /// Its last command, as an index of the table.
+    /// The last command, as an index into the command table.
     pub(crate) command: u16,
-    /// Which of the subcommands of that; `u8::MAX`: none.
+    /// Index of the last command's subcommand, or `u8::MAX` if it had none.
     pub(crate) subcommand: u8,
-    /// The `WAIT` that goes on.
+    /// The `WAIT` command that is blocking the connection.
     pub(crate) wait: Option<Wait>,
-    /// The `KEYS` that is done in part.
+    /// The state of a partially executed `KEYS` command.
     pub(crate) listing: Option<Box<Listing>>,
-    /// Where decoding stopped in an incomplete command.
+    /// Remembers the decoding progress within an incomplete command.
     pub(crate) decoder: Decoder,
-    /// How its last commands began.
+    /// The prefixes of recent commands, for faster decoding.
     pub(crate) repeat: Repeat,
 }
 
-/// A command that waits; what follows it on its connection waits too.
+/// A blocked command. Later commands of the connection wait for it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wait {
-    /// Until when; `None`: until somebody ends it.
+    /// The deadline, or `None` to block until the client is unblocked.
     pub(crate) until: Option<Instant>,
-    /// Whether its answer is sent.
+    /// Whether a reply is sent when the wait ends.
     pub(crate) is_answered: bool,
 }
 
-/// A key that `WATCH` named.
+/// A key watched with `WATCH`.
 #[derive(Clone, Debug)]
 pub(crate) struct Watched {
     pub(crate) at: KeyHash,
     pub(crate) token: Token,
-    /// Whether the key's primary ends the watch by itself; otherwise it is in a shard here, and the session has to.
+    /// Whether the key's primary ends the watch on its own. Otherwise the watch is in a local shard
+    /// and the session must end it.
     pub(crate) is_detached: bool,
     pub(crate) key: Box<[u8]>,
 }
 
-/// What becomes of a connection's answers: `CLIENT REPLY`.
+/// The reply mode set by `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replies {
-    /// They are sent.
+    /// Replies are sent.
     On,
-    /// They are dropped.
+    /// Replies are discarded.
     Off,
-    /// That of the next command is dropped.
+    /// The reply to the next command is discarded.
     SkipNext,
 }
 
@@ -118,19 +121,20 @@ impl RespSession {
         }
     }
 
-    /// Has the next `EXEC` depend on one more key.
+    /// Adds a key that the next `EXEC` depends on.
     pub(crate) fn watch(&mut self, watched: Watched) {
         self.watched_len += watched.key.len() + WATCHED_LEN;
         self.watched.insert((watched.token.namespace, watched.at.hash), watched);
     }
 
-    /// Begins to wait, as others can see.
+    /// Blocks the session and marks it as blocked in the client registry.
     pub(crate) fn begin_wait(&mut self, wait: Wait) {
         self.record.begin_wait(wait.until.is_some());
         self.wait = Some(wait);
     }
 
-    /// Puts everything back that a client can change; the watched keys are forgotten by the caller, who has the shards.
+    /// Resets all client options to their defaults. The caller must end the watches, because that
+    /// needs access to the shards.
     pub(crate) fn reset(&mut self) {
         self.protocol = Protocol::Two;
         self.namespace = NamespaceId::DEFAULT;
@@ -143,7 +147,7 @@ impl RespSession {
         self.record.set_no_evict(false);
     }
 
-    /// The bytes that it holds for a transaction, or for a command that goes on.
+    /// Returns the bytes buffered for a transaction or a partially executed command.
     #[inline]
     pub(crate) fn held_len(&self) -> usize {
         self.watched_len
@@ -151,7 +155,7 @@ impl RespSession {
             + self.listing.as_ref().map_or(0, |listing| listing.held_len())
     }
 
-    /// What its record may say of it.
+    /// Returns the state to publish in the client record.
     pub(crate) fn state(&self, now: Now) -> ClientState {
         ClientState {
             now,
@@ -168,7 +172,8 @@ impl RespSession {
         }
     }
 
-    /// Whether a plain read needs to look at nothing but the key.
+    /// Returns whether the session can use the fast path, because no option or transaction affects
+    /// its commands.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.is_authenticated
@@ -177,13 +182,17 @@ impl RespSession {
             && !self.is_no_touch
     }
 
-    /// What the connection may send at present, with arguments of up to `arg_len_max` bytes.
+    /// Returns the current decoding limits. An authenticated client may send arguments of up to
+    /// `arg_len_max` bytes.
     pub(crate) fn limits(&self, arg_len_max: usize) -> Limits {
         if self.is_authenticated { limits(arg_len_max) } else { LIMITS_UNAUTHENTICATED }
     }
 
-    /// Whether an incomplete command waits for an argument of more than `len_max` bytes that is no value: one of those is
-    /// dropped as it comes, and refused then. `rest` is what was decoded last.
+    /// Returns whether an incomplete command is waiting for an argument of more than `len_max`
+    /// bytes that would have to be buffered. An oversized value that can be streamed is instead
+    /// discarded as it arrives and rejected afterward.
+    ///
+    /// `rest` must be the input that the decoder saw last.
     pub(crate) fn awaits_too_much(&self, rest: &[u8], len_max: usize) -> bool {
         let awaited = self.decoder.awaited(rest, self.limits(VALUE_LEN_CEILING));
         awaited.is_some_and(|awaited| {

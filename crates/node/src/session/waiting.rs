@@ -1,4 +1,5 @@
-//! Replies that wait, and requests of other members: what the edge tells a session of them.
+//! Session methods for pending replies and forwarded requests. The I/O layer calls them to report
+//! commits, peer replies and send failures.
 
 use std::sync::Arc;
 
@@ -21,7 +22,8 @@ use crate::session::reply_queue::{Claim, Progress, RETRY_EVERY, ReplyQueue, Word
 use crate::state::NodeState;
 
 impl Session {
-    /// The session of one request that another member sent for one of its clients. `record` is that of all such.
+    /// Creates the session for one request that member `from` forwarded. All such sessions share
+    /// `record`.
     #[must_use]
     pub fn guest(from: Member, ask: &ForwardedRequest<'_>, record: Arc<ClientRecord>) -> Self {
         let speaks = match ask.language {
@@ -45,7 +47,8 @@ impl Session {
         session
     }
 
-    /// The session of a command that this node itself has executed on a namespace, by whomever it concerns.
+    /// Creates a session for a command that this node itself issues on `namespace`. The command is
+    /// routed like a client's.
     #[must_use]
     pub fn of_node(record: Arc<ClientRecord>, namespace: NamespaceId) -> Self {
         let mut resp = RespSession::new(record, false);
@@ -53,7 +56,8 @@ impl Session {
         Self::new(ProtocolState::Resp(resp))
     }
 
-    /// What came of a guest's request, given the answer that was written; `None`: it is not there yet.
+    /// Returns the outcome of a forwarded request, given the reply bytes written so far. Returns
+    /// `None` if the request is not finished.
     #[must_use]
     pub fn outcome_of_guest<'a>(&self, answer: &'a [u8]) -> Option<Outcome<'a>> {
         let guest = self.guest?;
@@ -68,36 +72,42 @@ impl Session {
         }
     }
 
-    /// Whether its client is told where keys of other members are, instead of being served.
+    /// Returns whether the client is redirected for keys on other members instead of having its
+    /// requests forwarded.
     #[must_use]
     pub fn is_cluster_view(&self) -> bool {
         matches!(&self.speaks, ProtocolState::Resp(resp) if resp.is_cluster_view)
     }
 
-    /// Whether answers of it cannot leave yet: until they have, its connection stays.
+    /// Returns whether any replies are pending. The connection must stay open until they have been
+    /// sent.
     #[must_use]
     pub fn awaits_replies(&self) -> bool {
         self.backlog.is_some()
     }
 
-    /// Whether a command of it would be left half done if it ended now. While its client takes no answers, or is gone, it is
-    /// to be given to [`crate::dispatch::RequestBatch::go_on`] whenever it is to be looked at.
+    /// Returns whether ending the session now would leave a command partially applied.
+    ///
+    /// While the client is disconnected or not reading replies, the caller must poll such a session
+    /// with [`crate::dispatch::RequestBatch::go_on`].
     #[must_use]
     pub fn must_go_on(&self) -> bool {
         self.backlog.as_ref().is_some_and(|backlog| backlog.must_go_on())
     }
 
-    /// What one of its replies waited for has happened. Unless that lets nothing leave the session is to be looked at.
+    /// Handles the outcome of the commit with ticket `number`. The session needs to be polled
+    /// unless the result is [`Progress::Nothing`].
     pub fn released(&mut self, number: u32, release: Release) -> Progress {
         if let Some(guest) = self.guest.as_mut().filter(|_| release != Release::Done) {
-            // Another one answers, who has lent nothing.
+            // The reply will come from another primary, which has granted no lease.
             guest.loan = Loan::No;
         }
         let backlog = self.backlog.as_mut();
         backlog.map_or(Progress::Nothing, |backlog| backlog.release(number, release))
     }
 
-    /// A frame that answers one of its requests has come. Whether the session is to be looked at.
+    /// Handles a peer's reply to the request with ticket `number`. Returns whether the session
+    /// needs to be polled.
     pub fn answered(
         &mut self,
         number: u32,
@@ -115,7 +125,8 @@ impl Session {
         }
     }
 
-    /// Keeps a long answer if there is room for it. Whether the session is to be looked at.
+    /// Buffers a long reply if the budget allows it. Returns whether the session needs to be
+    /// polled.
     fn answered_at_length(
         &mut self,
         number: u32,
@@ -136,24 +147,27 @@ impl Session {
             Some(outcome) => backlog.answer(number, map, outcome),
             None => backlog.lose_answer(number),
         };
-        // At once: many may come before its next turn.
+        // Charge the budget now, because many replies may arrive before the session's next batch.
         let held = self.held + backlog.answers_len() - before;
         account.change(std::mem::replace(&mut self.held, held), held);
         self.backlog = Some(backlog);
         is_awaited
     }
 
-    /// Whether it may hold the reply that leaves next, however long that is.
+    /// Returns whether the session may buffer the next reply in line, whatever its length. Tries to
+    /// take priority if the budget is full.
     pub(crate) fn has_room_for_next(&mut self, account: &BufferBudget) -> bool {
         !account.is_full() || self.go_first(account)
     }
 
-    /// One of its requests was not sent to another member. Whether the session is to be looked at.
+    /// Handles a failure to send the request with ticket `number`. Returns whether the session
+    /// needs to be polled.
     pub fn unsent(&mut self, number: u32) -> bool {
         self.in_backlog(|backlog| backlog.was_not_sent(number))
     }
 
-    /// What was sent to `member` may be lost. Whether the session is to be looked at.
+    /// Handles the possible loss of requests to `member`. Returns whether the session needs to be
+    /// polled.
     pub fn lost(&mut self, member: Member) -> bool {
         self.in_backlog(|backlog| backlog.lose(member))
     }
@@ -162,30 +176,32 @@ impl Session {
         self.backlog.as_mut().is_some_and(|backlog| act(backlog))
     }
 
-    /// Notes when it is to be looked at again, whatever comes.
+    /// Computes when the session must be polled next, even if no event arrives.
     pub(crate) fn plan_care(&mut self, now: Now) {
         let held = self.held_since.map(|_| now.instant.after(RETRY_EVERY));
         let backlog = self.backlog.as_ref().and_then(|backlog| backlog.care_at(now.instant));
         self.care = [held, backlog].into_iter().flatten().min();
     }
 
-    /// When it is to be looked at again, whatever comes; `None`: only when something comes.
+    /// Returns when the session must be polled next, or `None` if it only needs polling after an
+    /// event.
     #[must_use]
     pub fn care_at(&self) -> Option<Instant> {
         [self.wait_end(), self.care].into_iter().flatten().min()
     }
 }
 
-/// The words in which a session is told of faults.
+/// Formats faults in the protocol of one session.
 pub(crate) struct SessionWords<'a> {
-    /// `None`: HTTP.
+    /// The RESP version, or `None` for HTTP.
     protocol: Option<Protocol>,
     node: &'a NodeState,
     is_led: bool,
 }
 
 impl<'a> SessionWords<'a> {
-    /// Those that `session` understands; `is_led`: there is a majority that decides who serves a slot.
+    /// Creates a formatter for `session`. `is_led` is true if the cluster has a leader with a
+    /// quorum, which can reassign slots.
     pub(crate) fn of(session: &Session, node: &'a NodeState, is_led: bool) -> Self {
         let protocol = match &session.speaks {
             ProtocolState::Resp(resp) => Some(resp.protocol),

@@ -1,11 +1,11 @@
-//! How a request reaches the shards that it needs.
+//! Locked access to the shards that a request needs.
 //!
-//! [`ShardLocks`] is what the edge provides: the node's [`ShardState`]s behind locks (or behind nothing, in a
-//! simulator). [`Access`] is what command execution is given: it takes a shard for one key at a time, or
-//! holds all shards of a multi-key command or a transaction at once.
+//! The I/O layer implements [`ShardLocks`], which provides the node's [`ShardState`]s behind locks.
+//! The simulator needs no real locks. Commands receive an [`Access`], which either locks one shard
+//! per key as needed, or holds all shards of a multi-key command or transaction at once.
 //!
-//! Deadlock freedom: whoever holds one cell and waits for another waits for one with a greater index;
-//! whoever needs room in another shard only *tries* its lock ([`with_room`]).
+//! Deadlock freedom: a thread that holds a shard lock only waits for a shard with a higher index. A
+//! thread that needs to evict from another shard only *tries* its lock ([`with_room`]).
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -20,71 +20,78 @@ use crate::forward_frame::Length;
 use crate::shard::ShardState;
 use crate::shard::slot_walk::SlotWalk;
 
-/// The node's shards, each behind its lock.
+/// The node's shards, each behind its own lock.
 pub trait ShardLocks: 'static {
-    /// Shared access to a cell.
+    /// Guard for shared access to a shard.
     type Read<'a>: Deref<Target = ShardState>
     where
         Self: 'a;
-    /// Exclusive access to a cell.
+    /// Guard for exclusive access to a shard.
     type Write<'a>: DerefMut<Target = ShardState>
     where
         Self: 'a;
 
-    /// The view of the cluster that requests are routed by.
+    /// Guard for the cluster view that is used for routing.
     type Routes<'a>: Deref<Target = Option<Arc<View>>>
     where
         Self: 'a;
 
-    /// What requests are routed by; `None`: this node is alone and serves every slot. It changes for nobody before it is
-    /// dropped, so whoever has seen that the node is alone may change shards without asking them.
+    /// Returns the view used for routing, which is `None` on a standalone node that serves every
+    /// slot.
+    ///
+    /// The view cannot change while the guard exists, so a caller that sees `None` may write to
+    /// shards without admission checks.
     fn routes(&self) -> Self::Routes<'_>;
 
-    /// Takes what `cell` wants sent to other members, and told to those whose replies wait. To be called after each step
-    /// of a shard with copies, under its lock: so the messages about a slot leave in the slot's order.
+    /// Flushes the pending replication messages and commit notifications of `cell`.
+    ///
+    /// Call it after each operation on a replicated shard while still holding the lock, so that a
+    /// slot's messages are sent in the slot's order.
     fn settle(&self, cell: &mut ShardState, now: Now);
 
-    /// Sends a frame of [`crate::forward_frame`] to another member.
+    /// Sends a [`crate::forward_frame`] frame to another member.
     fn send_request(&self, to: Member, frame: Vec<u8>);
 
-    /// Has a frame of [`crate::forward_frame`] executed by this member, which is `me`, as if another had sent it.
+    /// Delivers a [`crate::forward_frame`] frame to this member, `me`, as if a peer had sent it.
     fn request_here(&self, me: Member, frame: Vec<u8>);
 
-    /// The bytes of long answers ([`crate::forward_frame::long_answer_len`]) of this `length` that wait here on their way to `to`, which may be this
-    /// member, `me`.
+    /// Returns the bytes of long replies ([`crate::forward_frame::long_answer_len`]) in class
+    /// `length` that are queued for `to`. The recipient may be this member, `me`.
     fn undelivered_len(&self, to: Member, me: Member, length: Length) -> usize;
 
-    /// The number of shards, a power of two.
+    /// Returns the number of shards, which is a power of two.
     fn count(&self) -> usize;
 
-    /// Waits for shared access to shard `idx`.
+    /// Locks shard `idx` for reading, blocking if necessary.
     fn read(&self, idx: usize) -> Self::Read<'_>;
 
-    /// Waits for exclusive access to shard `idx`.
+    /// Locks shard `idx` for writing, blocking if necessary.
     fn write(&self, idx: usize) -> Self::Write<'_>;
 
-    /// Exclusive access to shard `idx` if nobody has it now.
+    /// Locks shard `idx` for writing if its lock is free.
     fn try_write(&self, idx: usize) -> Option<Self::Write<'_>>;
 
-    /// The shard that holds `slot`.
+    /// Returns the index of the shard that holds `slot`.
     #[inline]
     fn shard_of(&self, slot: Slot) -> usize {
         slot.index() & (self.count() - 1)
     }
 }
 
-/// The shards that one command works on.
+/// One command's access to the shards.
 pub struct Access<'c, C: ShardLocks> {
     cells: &'c C,
-    /// Cells held for the whole command, in ascending order; empty: each key takes its own.
+    /// Shards that stay locked for the whole command, in ascending order. If empty, each key locks
+    /// its shard separately.
     held: Vec<(usize, C::Write<'c>)>,
-    /// What decides which slots a command that names no key works on; `None`: all that this member answers for.
+    /// Selects the slots of a keyless command. `None` means all slots for which this member is the
+    /// primary.
     tour: Option<SlotWalk<'c>>,
-    /// What was done beside reading and writing single entries, in bytes that were touched.
+    /// Work done in addition to reading and writing single entries, in bytes touched.
     effort: u64,
 }
 
-/// What a look at a slot or at an entry on the way through all of them counts, in bytes.
+/// Work charged for each slot or entry that a scan visits, in bytes.
 const VISIT_EFFORT: u64 = 128;
 
 impl<C: ShardLocks> std::fmt::Debug for Access<'_, C> {
@@ -95,24 +102,24 @@ impl<C: ShardLocks> std::fmt::Debug for Access<'_, C> {
 }
 
 impl<'c, C: ShardLocks> Access<'c, C> {
-    /// Access that takes each key's shard when it is needed.
+    /// Creates an access that locks each key's shard on demand.
     #[inline]
     pub fn each(cells: &'c C) -> Self {
         Self { cells, held: Vec::new(), tour: None, effort: 0 }
     }
 
-    /// Access of a command that names no key, on a member of a cluster.
+    /// Creates an access for a keyless command on a cluster member.
     pub(crate) fn touring(cells: &'c C, tour: SlotWalk<'c>) -> Self {
         Self { cells, held: Vec::new(), tour: Some(tour), effort: 0 }
     }
 
-    /// What became of such a command.
+    /// Removes and returns the slot walk, which holds the outcome of a keyless command.
     pub(crate) fn end_tour(&mut self) -> Option<SlotWalk<'c>> {
         self.tour.take()
     }
 
-    /// Access that holds `shards` (any order, repeats allowed) until it is dropped, so that what happens on
-    /// them is seen by others at once or not at all.
+    /// Creates an access that keeps `shards` locked until it is dropped, so that its operations are
+    /// atomic. `shards` may be in any order and contain duplicates.
     pub fn holding(cells: &'c C, mut shards: Vec<usize>) -> Self {
         shards.sort_unstable();
         shards.dedup();
@@ -120,28 +127,28 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         Self { cells, held, tour: None, effort: 0 }
     }
 
-    /// Notes that so many slots or entries were looked at.
+    /// Records the work of visiting `count` slots or entries.
     pub(crate) fn visited(&mut self, count: u64) {
         self.add_effort(count * VISIT_EFFORT);
     }
 
-    /// Notes that so many bytes of values were copied.
+    /// Records the work of copying `len` bytes of values.
     pub(crate) fn copied(&mut self, len: usize) {
         self.add_effort(len as u64);
     }
 
-    /// Adds what was noted at another access for the same command.
+    /// Adds work that another access recorded for the same command.
     pub(crate) fn add_effort(&mut self, effort: u64) {
         self.effort += effort;
     }
 
-    /// What was noted since the last call, in bytes.
+    /// Returns the work recorded since the last call, in bytes.
     pub(crate) fn take_effort(&mut self) -> u64 {
         std::mem::take(&mut self.effort)
     }
 
-    /// The slots behind `slot` in which a namespace has entries, the last one first. It takes about as long as a look at two
-    /// thousand slots, one by one.
+    /// Returns the slots after `slot` in which `namespace` has entries, in descending order. This
+    /// costs about as much as visiting 2,000 slots individually.
     pub(crate) fn used_behind(&self, namespace: NamespaceId, slot: Slot) -> Vec<Slot> {
         let mut used = Vec::new();
         self.read_each(|cell| {
@@ -152,18 +159,19 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         used
     }
 
-    /// Whether it holds its shards: what is done is seen at once or not at all.
+    /// Returns whether the shards stay locked, which makes the command atomic.
     #[must_use]
     pub fn is_holding(&self) -> bool {
         !self.held.is_empty()
     }
 
-    /// Reads every shard, one after another.
+    /// Calls `read` for each shard in turn.
     pub fn read_each(&self, read: impl FnMut(&ShardState)) {
         self.read_slowly(read, || {});
     }
 
-    /// The same; `pause` is called after each, when it is locked no longer.
+    /// Like [`Self::read_each`], but calls `pause` after each shard, once any lock taken for it has
+    /// been released.
     pub fn read_slowly(&self, mut read: impl FnMut(&ShardState), mut pause: impl FnMut()) {
         for idx in 0..self.cells.count() {
             match self.held.iter().find(|(held, _)| *held == idx) {
@@ -174,14 +182,14 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         }
     }
 
-    /// Whether this member answers for some slots only, each of which has to be asked.
+    /// Returns whether a slot walk is active, so that each slot needs its own admission check.
     #[must_use]
     pub fn is_touring(&self) -> bool {
         self.tour.is_some()
     }
 
-    /// Reads the shard of `slot` for a command that names no key; `None`: another member answers for the slot, or nobody may
-    /// now.
+    /// Reads the shard of `slot` for a keyless command. Returns `None` if another member is the
+    /// slot's primary or the slot cannot be served now.
     #[inline]
     pub fn visit<R>(&mut self, slot: Slot, read: impl FnOnce(&ShardState) -> R) -> Option<R> {
         let Some(mut tour) = self.tour.take() else {
@@ -201,7 +209,7 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         found
     }
 
-    /// Calls `change` with each slot that this member answers for and its shard, one shard after another.
+    /// Calls `change` for each slot for which this member is the primary, one shard at a time.
     pub fn change_each(&mut self, mut change: impl FnMut(&mut ShardState, Slot)) {
         let mut tour = self.tour.take();
         for idx in 0..self.cells.count() {
@@ -221,13 +229,13 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         self.tour = tour;
     }
 
-    /// The cells behind this access.
+    /// Returns the underlying shard locks.
     #[inline]
     pub fn cells(&self) -> &'c C {
         self.cells
     }
 
-    /// Reads the shard of `slot`.
+    /// Calls `read` with the shard of `slot`.
     #[inline]
     pub fn read<R>(&self, slot: Slot, read: impl FnOnce(&ShardState) -> R) -> R {
         let idx = self.cells.shard_of(slot);
@@ -240,7 +248,8 @@ impl<'c, C: ShardLocks> Access<'c, C> {
         }
     }
 
-    /// Changes the shard of `slot`, with every cell of the node at hand for finding room.
+    /// Calls `write` with the shard of `slot`. It also receives all of the node's shards, so that
+    /// it can evict from them.
     #[inline]
     pub fn write<R>(&mut self, slot: Slot, write: impl FnOnce(&mut ShardState, &C) -> R) -> R {
         self.write_shard(self.cells.shard_of(slot), write)
@@ -258,18 +267,20 @@ impl<'c, C: ShardLocks> Access<'c, C> {
     }
 }
 
-/// How many segments a write may have evicted for its room: a value of the greatest default length takes 512 of the
-/// smallest ones. Beyond: `Full`, worth a retry.
+/// Maximum number of segments that one write may evict. A value of the default maximum length needs
+/// 512 of the smallest segments. Beyond this limit, the write fails with a retryable `Full`.
 const ROOM_ROUNDS_MAX: usize = 1024;
-/// How many evictions one after another may have nothing to evict before a write is refused.
+/// Number of consecutive evictions that may find nothing to evict before a write is rejected.
 const ROOM_MISSES_MAX: usize = 8;
 
-/// Repeats `attempt` on `cell` while it asks for room: first in the shards that it names, if their locks are
-/// free, else in its own. At most `ROOM_ROUNDS_MAX` times, and not when nothing can be evicted.
+/// Runs `attempt` on `cell`, evicting and retrying as long as it needs more memory.
+///
+/// Evicts from the shard that the error names if that shard's lock is free, and otherwise from
+/// `cell`. Gives up after `ROOM_ROUNDS_MAX` evictions or when nothing can be evicted.
 ///
 /// # Errors
 ///
-/// What `attempt` says last; [`UpdateError::Full`] when no room could be made.
+/// The last error from `attempt`, or [`UpdateError::Full`] if not enough memory could be freed.
 #[inline]
 pub fn with_room<C: ShardLocks, R>(
     cells: &C,

@@ -1,4 +1,4 @@
-//! Facts about sets of shards.
+//! Tests for `ShardSet`.
 
 use super::ShardSet;
 

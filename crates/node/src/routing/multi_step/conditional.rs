@@ -1,8 +1,9 @@
-//! Writes on several members under one condition: `MSETNX`, and `EXEC` with watched keys.
+//! Conditional writes that span several members: `MSETNX`, and `EXEC` with watched keys.
 //!
-//! The parts are executed phase by phase ([`Phase`]), and the first phase in which one is declined or fails is the last. One
-//! write goes ahead of the others, chosen by the keys and not by the order of the arguments: clients that compete for the same keys
-//! meet there, and those that lose have written nothing.
+//! The parts run one [`Phase`] at a time. The command stops after the first phase in which a part
+//! fails or its condition is false. One write runs before the others, and it is chosen by key
+//! rather than by argument order. Clients that compete for the same keys therefore conflict on that
+//! write, and the losers have written nothing.
 
 use std::collections::BTreeMap;
 
@@ -20,34 +21,34 @@ use crate::error::Failure;
 use crate::routing::merge::{Tally, head, replies};
 use crate::session::resp::RespSession;
 
-/// When a part is executed.
+/// The phase in which a part runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Phase {
     /// Reads that check the condition.
     Check,
-    /// The write that decides.
+    /// The write that decides between competing clients.
     First,
-    /// The other writes.
+    /// The remaining writes.
     Rest,
 }
 
-/// Which command it is.
+/// The command being executed.
 #[derive(Debug)]
 pub(super) enum Kind {
     MSetNx,
     Exec(Replies),
 }
 
-/// The parts of a command, and what became of them.
+/// The parts of a conditional command and their results.
 #[derive(Debug)]
 pub(crate) struct Conditional {
     kind: Kind,
     protocol: Protocol,
-    /// The parts that were not sent, with their numbers.
+    /// Parts that have not been sent, each with its index.
     unsent: BTreeMap<Phase, Vec<(usize, Request)>>,
-    /// The phase that is under way, and the numbers of its parts.
+    /// The phase in flight and the indexes of its parts.
     sent: (Phase, Vec<usize>),
-    /// The replies of the parts that are done, by number.
+    /// Replies to completed parts, by index.
     replies: Vec<Vec<u8>>,
     tally: Tally,
 }
@@ -104,7 +105,7 @@ impl Conditional {
         let is_write = self.sent.0 != Phase::Check;
         let (mut is_declined, mut failure) = (false, None);
         for (&number, answer) in self.sent.1.iter().zip(answers) {
-            // That of `EXEC` stands behind those of `MULTI` and the queued commands.
+            // The reply to `EXEC` comes after the replies to `MULTI` and the queued commands.
             let reply = replies(answer).pop().unwrap_or_default();
             match self.has_held(reply) {
                 Ok(true) => {
@@ -130,7 +131,7 @@ impl Conditional {
         }
     }
 
-    /// Whether the condition of a part has held, by its reply.
+    /// Returns whether a part's reply shows that its condition was true.
     fn has_held(&self, reply: &[u8]) -> Result<bool, Failed> {
         match (&self.kind, self.sent.0, head(reply)) {
             (Kind::MSetNx, Phase::Check, Some(Item::Integer(found))) => Ok(found == 0),

@@ -1,15 +1,16 @@
-//! `COPY`, `RENAME` and `RENAMENX` from one member to another.
+//! `COPY`, `RENAME` and `RENAMENX` with source and target on different members.
 //!
 //! ```text
-//!            the entry            it is committed
+//!            entry read           write committed
 //!   Reading ───────────▶ Writing ─────────────────▶ Deleting (not for COPY)
 //!      ▲                    │
-//!      └────────────────────┘ the target is not as expected, and may be replaced
+//!      └────────────────────┘ target differs from what was expected and may be replaced
 //! ```
 //!
-//! The target is expected to be missing at first. An entry there is replaced only if it was seen *before* the source was read
-//! and has not changed since: otherwise an old value of the source could replace a newer one that another client has moved
-//! there. The source is deleted only if it is still what was read.
+//! The first attempt expects the target not to exist. An existing target is replaced only if it was
+//! observed *before* the source was read and has not changed since. Otherwise, an old value of the
+//! source could overwrite a newer one that another client has moved to the target. The source is
+//! deleted only if it has not changed since it was read.
 
 use ringhold_store::hash::HashSeed;
 use ringhold_types::id::NamespaceId;
@@ -23,10 +24,11 @@ use crate::commands::copy_options;
 use crate::error::Failure;
 use crate::routing::merge::{Tally, elements, head};
 
-/// How often the target is tried; if others change it every time, the client is told to try again.
+/// Maximum number of attempts to write the target. If the target changes every time, the client
+/// gets `TRYAGAIN`.
 const ATTEMPTS_MAX: u32 = 8;
 
-/// An entry on its way to another key.
+/// The state of a copy or rename in progress.
 #[derive(Debug)]
 pub(crate) struct Copying {
     id: CommandId,
@@ -42,7 +44,7 @@ struct End {
     slot: Slot,
     namespace: NamespaceId,
     key: Vec<u8>,
-    /// The header of the entry that was seen there last; empty: none.
+    /// Header of the entry last observed at this key, or empty if there was none.
     header: Vec<u8>,
 }
 
@@ -120,7 +122,7 @@ impl Copying {
         Next::Round(vec![Request::read(*slot, *namespace, &[b"CLUSTER", b"KEY-EXPORT", key])])
     }
 
-    /// `None`: the answer is no entry.
+    /// Starts the write to the target. Returns `None` if `answer` is not an exported entry.
     fn write(&mut self, answer: &[u8]) -> Option<Next> {
         let [header, value] = elements(answer)[..] else { return None };
         let (Item::Bulk(header), Item::Bulk(value)) = (head(header)?, head(value)?) else {

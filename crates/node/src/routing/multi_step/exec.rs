@@ -1,8 +1,9 @@
-//! `EXEC` with watched keys, divided into one transaction for each member.
+//! Splits `EXEC` with watched keys into one transaction per member.
 //!
-//! A guard (`CLUSTER KEY-GUARD`) in a transaction aborts it if a watched key was changed. Every watched key is checked before
-//! the first write or together with it. Those that are written must have one primary, which writes first: so a conflict never
-//! leaves a transaction half done.
+//! A guard (`CLUSTER KEY-GUARD`) aborts its transaction if a watched key has changed. Every watched
+//! key is checked before or atomically with the first write. All keys that are both watched and
+//! written must have the same primary, which writes first, so a conflict never leaves a transaction
+//! half applied.
 
 use std::collections::BTreeSet;
 
@@ -24,11 +25,11 @@ use crate::session::reply_queue::Route;
 use crate::session::resp::{RespSession, Watched};
 use crate::shard::watch::DETACHED_MIN;
 
-/// How the replies of the members' transactions become that of the client's.
+/// Describes how to merge the replies to the members' transactions into the client's reply.
 #[derive(Debug)]
 pub(super) struct Replies {
     merge: Merge,
-    /// For each part of each command, the number of the transaction that it is in.
+    /// For each part of each command, the index of the transaction that contains it.
     places: Vec<usize>,
 }
 
@@ -42,9 +43,9 @@ impl Replies {
     }
 }
 
-/// What one member has of a transaction.
+/// One member's share of a transaction.
 struct Share<'a> {
-    /// One of its slots.
+    /// Any slot of that member, used for routing.
     slot: Slot,
     commands: Vec<u8>,
     is_write: bool,
@@ -94,7 +95,7 @@ pub(super) fn begin(
     Ok(Conditional::begin(kind, parts_of(&shares, first, session.namespace), session.protocol))
 }
 
-/// The number of the share that has `slot`, which is added if there is none.
+/// Returns the index of the share for the primary of `slot`, adding a share if there is none.
 fn place_of(slot: Slot, shares: &mut Vec<Share<'_>>, placement: Placement<'_>) -> usize {
     let found = shares.iter().position(|share| placement.together(&[share.slot, slot]).is_some());
     found.unwrap_or_else(|| {
@@ -103,7 +104,7 @@ fn place_of(slot: Slot, shares: &mut Vec<Share<'_>>, placement: Placement<'_>) -
     })
 }
 
-/// Divides a queued command among slots; one that any member can answer goes to `home`.
+/// Splits a queued command by slot. A command that any member can execute goes to `home`.
 fn split(
     (id, args): (CommandId, Args<'_>),
     home: Slot,
@@ -126,7 +127,8 @@ fn split(
     }
 }
 
-/// The transaction of each share, in their order, and behind these the checks of those that write after the `first`.
+/// Returns one transaction per share, in order, followed by separate watch checks for the shares
+/// that write after `first`.
 fn parts_of(
     shares: &[Share<'_>],
     first: Option<usize>,

@@ -1,4 +1,5 @@
-//! `WATCH` of keys of other members: each primary begins a detached watch ([`crate::shard::watch`]), and the session keeps its token.
+//! `WATCH` for keys on other members. Each primary starts a detached watch
+//! ([`crate::shard::watch`]), and the session keeps its token.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::routing::merge::head;
 use crate::session::resp::{RespSession, WATCHED_MAX, Watched};
 use crate::shard::watch::Token;
 
-/// The keys whose tokens are awaited.
+/// The keys whose watch tokens have been requested.
 #[derive(Debug)]
 pub(crate) struct Watching {
     keys: Vec<(KeyHash, Box<[u8]>)>,
@@ -47,7 +48,7 @@ impl Watching {
         self.keys.iter().map(|(_, key)| key.len()).sum()
     }
 
-    /// Has the session watch all keys, or none if a token is missing.
+    /// Adds all keys to the session's watches, or none if any token is missing.
     pub(super) fn advance(&mut self, answers: &[Vec<u8>], session: &mut RespSession) -> Next {
         let mut tokens = Vec::new();
         for answer in answers {

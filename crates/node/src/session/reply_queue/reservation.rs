@@ -1,8 +1,10 @@
-//! Room for long answers of other members, whose length is not known before they come.
+//! Limits the memory for long replies from other members, whose length is unknown until they
+//! arrive.
 //!
-//! That of a read which finds none is dropped, and its request is put off like one for which the other member had no room. Such a request is
-//! sent again when its reply is the next to leave and its client takes answers. Nothing overtakes it: later requests on its slot wait, as they do
-//! for any that is with another member. See docs/decisions/0070-room-for-answers-between-nodes.md.
+//! If there is no capacity for the reply to a read, the reply is discarded and the request is
+//! deferred, as if the executing member had deferred it. The request is resent when its reply is
+//! next in line and the client is reading replies. It cannot be overtaken, because later requests
+//! for its slot wait as they do for any forwarded request. See docs/design/forwarding.md.
 
 use ringhold_types::id::MapIdx;
 use ringhold_types::time::{Duration, Instant};
@@ -10,43 +12,45 @@ use ringhold_types::time::{Duration, Instant};
 use super::ReplyQueue;
 use crate::buffer_budget::FREE_LEN_MAX;
 
-/// The most bytes of answers to reads that a connection keeps behind the reply that leaves next.
+/// Maximum bytes of read replies that a connection buffers behind the next reply to be sent.
 pub(crate) const ANSWERS_LEN_MAX: usize = 8 * 1024 * 1024;
-/// A request whose turn it is, and for whose answer there is no room for so long, is not served.
+/// How long a request that is next in line waits for reply memory before it fails.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What a long answer needs of the account of all connections ([`crate::buffer_budget`]) to be kept.
+/// What a long reply needs from the [buffer budget](crate::buffer_budget) in order to be kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Claim {
-    /// Nothing: it is within what a connection has free, or is not waited for.
+    /// Nothing, because the reply fits the connection's free allowance or is not expected.
     Nothing,
-    /// Room, or that its connection goes first: its reply leaves next.
+    /// Capacity in the budget or priority for the connection, because the reply is next in line.
     Next,
-    /// Room.
+    /// Capacity in the budget.
     Room,
-    /// More than its connection may keep.
+    /// More than the connection's limit allows.
     TooMuch,
-    /// Room in what is spared for that which cannot wait: it cannot be asked for again.
+    /// Capacity in the budget's reserve, because the request cannot be repeated.
     Spare,
 }
 
-/// Whose requests that were put off are sent again.
+/// Selects the entry whose deferred requests are resent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Resume {
-    /// Those of the reply that leaves next.
+    /// The entry that is next in line.
     Next,
-    /// Those of the last reply, which [must go on](Backlog::must_go_on) although none leaves.
+    /// The last entry, which [must complete](ReplyQueue::must_go_on) even though no replies are
+    /// being sent.
     Last,
 }
 
 impl ReplyQueue {
-    /// What an answer of `len` bytes needs that has come with this ticket, by `map`.
+    /// Returns the claim for a reply of `len` bytes that arrived for ticket `number` under `map`.
     pub(crate) fn claim(&mut self, number: u32, map: MapIdx, len: usize) -> Claim {
         let (is_first, answers_len) = (self.row_of(number) == Some(0), self.answers_len);
         let found = self.find(number);
         let parts = found.and_then(|(reply, part)| Some((reply.waiting.waits.others()?, part)));
         let Some((parts, part)) = parts else { return Claim::Nothing };
-        // There is at most one that is spread, and nothing follows it.
+        // A request that blocks later ones counts as next in line. There is at most one, and
+        // nothing follows it.
         let is_next = is_first || parts.are_spread();
         match parts.claim(part, map) {
             Some(claim) => claim,
@@ -58,14 +62,16 @@ impl ReplyQueue {
         }
     }
 
-    /// The answer with this ticket was dropped, although its request cannot be put off. Whether the session is to be looked at.
+    /// Records that the reply for ticket `number` was discarded although its request cannot be
+    /// deferred. Returns whether the session needs to be polled.
     pub(crate) fn lose_answer(&mut self, number: u32) -> bool {
         let found = self.find(number);
         let parts = found.and_then(|(reply, part)| Some((reply.waiting.waits.others_mut()?, part)));
         parts.map(|(parts, part)| parts.lose_answer(part)).is_some()
     }
 
-    /// Has requests that were put off sent with the next look, if there is room for their answers.
+    /// Schedules deferred requests to be resent at the next poll, if there is capacity for their
+    /// replies.
     #[inline]
     pub(crate) fn resume(&mut self, whose: Resume, now: Instant, has_room: impl FnOnce() -> bool) {
         if !self.has_put_off {

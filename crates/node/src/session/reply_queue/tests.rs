@@ -1,4 +1,4 @@
-//! What leaves a connection and when: in order, once it may.
+//! Tests for the order and timing in which queued replies are released.
 
 use ringhold_cluster::map::command::{Batch, Command};
 use ringhold_cluster::map::node::{Announcement, NodeName};
@@ -16,7 +16,7 @@ use crate::routing::merge::Merge;
 use crate::routing::split::Kind;
 use crate::session::Session;
 
-/// Says faults in a word.
+/// Formats each fault as just an error code.
 struct Plain;
 
 impl Words for Plain {
@@ -38,7 +38,7 @@ fn view() -> View {
     View { map: Arc::new(map), me: FOUNDER, leases: Arc::new(Leases::default()) }
 }
 
-/// A backlog whose time goes on by hand.
+/// A reply queue with a manually advanced clock.
 struct World {
     backlog: ReplyQueue,
     view: View,
@@ -96,7 +96,7 @@ fn replies_leave_in_the_order_of_their_requests() {
     assert_eq!(world.backlog.release(8, Release::Done), Progress::Nothing, "a ticket is used once");
 }
 
-/// Writes that came together, with the tickets from `first` on.
+/// Queues a run of pipelined writes whose tickets start at `first`.
 fn writes(world: &mut World, first: u32, texts: &[&str]) {
     let mut waiting = Waiting::of_write(first);
     let mut all = texts[0].to_owned();
@@ -214,7 +214,7 @@ fn who_turned_a_request_away_is_not_asked_again_at_once() {
     let mut world = World::new();
     world.push(0, Waits::Others(asked(true)), "");
     world.look();
-    // The map here names a primary that has learned of a later one.
+    // The local map names a primary that already knows of its successor.
     assert!(world.backlog.answer(0, MapIdx(0), Outcome::Elsewhere(MapIdx(1))));
     world.look();
     assert_eq!(world.sent, 1);
@@ -226,7 +226,7 @@ fn who_turned_a_request_away_is_not_asked_again_at_once() {
 }
 
 fn parts(of: &[Route], merge: Merge) -> Waits {
-    // What asks begins with a 1.
+    // A request frame starts with the byte 1.
     let frame = [&[1][..], &[0; 31]].concat();
     let parts = of.iter().map(|&to| Part::new(frame.clone(), to, true));
     Waits::Others(Box::new(Scatter::new(parts.collect(), merge)))
@@ -288,7 +288,7 @@ fn who_joins_while_all_members_are_asked_is_asked_too() {
     let mut world = World::new();
     world.push(0, parts(&[Route::Member(FOUNDER, About::Slots(b":0\r\n"))], Merge::Sum), "");
     world.look();
-    // Another member has come, and taken slots over.
+    // Another member joins and takes over a slot.
     let register = Command::Register {
         name: NodeName::new("b").expect("a name"),
         after: Incarnation(0),
@@ -454,7 +454,7 @@ fn nobody_is_taken_to_have_no_slots_by_a_map_that_is_known_to_be_old() {
     world.look();
     assert!(world.backlog.answer(0, MapIdx(1), Outcome::Elsewhere(MapIdx(3))));
     world.look();
-    // The first has no slots by the next map; the second may have them by now.
+    // In the next map, the first member has no slots and the second member has them all.
     let map = Arc::make_mut(&mut world.view.map);
     let (name, announced) =
         (NodeName::new("b").expect("a name"), Box::new(Announcement::of(2, 2, "b:1")));
@@ -473,7 +473,7 @@ fn nobody_is_taken_to_have_no_slots_by_a_map_that_is_known_to_be_old() {
     world.leaves("");
 }
 
-/// A session with reads that are with another member.
+/// Returns a session with `count` forwarded reads in flight.
 fn reading(world: &mut World, count: u32) -> Session {
     (0..count).for_each(|number| world.push(number, Waits::Others(asked(false)), ""));
     world.look();
@@ -523,7 +523,7 @@ fn a_request_that_is_put_off_waits_for_room_but_not_for_ever() {
     assert!(world.backlog.answer(0, MapIdx(0), Outcome::Later));
     world.backlog.resume(Resume::Next, world.now, || true);
     world.look();
-    // Its client takes nothing for long.
+    // The client does not read for a long time.
     world.now = world.now.after(2 * reservation::PATIENCE);
     let end = world.now.after(reservation::PATIENCE);
     while world.now <= end {
