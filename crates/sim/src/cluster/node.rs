@@ -1,4 +1,5 @@
-//! A whole simulated node: the shipped membership and shards, and the disk for the metadata log.
+//! A simulated node: the production membership and shard code, with a simulated disk for the
+//! metadata log.
 
 mod admin;
 
@@ -35,32 +36,34 @@ use crate::machine::{
     Address, Birth, ConnId, DiskId, Factory, Framing, HostId, Input, Machine, Output, Outputs,
 };
 
-/// Where clients speak HTTP.
+/// Port for HTTP clients.
 pub const PORT_HTTP: u16 = 2;
-/// Where clients speak RESP.
+/// Port for RESP clients.
 pub const PORT_RESP: u16 = 3;
-/// Where an operator says what it wants.
+/// Port for operator orders.
 pub const PORT_OPERATOR: u16 = 4;
-/// Where clients speak RESP and find the nodes of their keys by themselves.
+/// Port for Redis Cluster clients, which route requests themselves.
 pub const PORT_VIEW: u16 = 5;
-/// Where clients are told what was changed.
+/// Port on which near caches request invalidations.
 pub const PORT_CHANGES: u16 = 6;
-/// How often shards reclaim what expired, in ticks, and how many entries then.
+/// Interval in ticks at which shards reclaim expired entries, and the maximum number of entries per
+/// pass.
 const TICKS_PER_RECLAIM: u64 = 10;
 const RECLAIMED_MAX: u64 = 512;
-/// How often a node tells its load, in ticks: as often as real ones do.
+/// Interval between load reports, in ticks. It matches the interval of a real node.
 const TICKS_PER_REPORT: u64 = 200;
-/// Where nodes talk to each other.
+/// Port for connections between nodes.
 const PORT_PEER: u16 = 1;
-/// Bytes of transfers that a node sends in a tick.
+/// Bytes of slot transfers that a node sends per tick.
 const TRANSFER_LEN: usize = 256 * 1024;
-/// The secret of the keys' hashes.
+/// Seed of the key hash.
 pub const HASH_SEED: u64 = 1;
-/// In a cluster of so many hosts each two share a zone: the first voters do, and one of them is swapped.
+/// Cluster size at which each pair of hosts shares a zone. The initial voters then share a zone
+/// too, so one of them is replaced.
 const ZONED_HOSTS: u32 = 6;
 const LOG: &str = "meta";
 
-/// The machine.
+/// The state machine of one simulated node process.
 #[derive(Debug)]
 pub struct Node {
     participant: MemberMachine,
@@ -69,65 +72,66 @@ pub struct Node {
     memory: Memory,
     conditions: Rc<Conditions>,
     ack: AckMode,
-    /// While an operator has it take the cluster over: the members that are gone for good.
+    /// The permanently lost members, while a forced takeover is in progress.
     rescue: Option<Vec<Member>>,
     syncs: u64,
     ticks: u64,
-    /// When it begins, if it comes late.
+    /// Startup delay of a node that starts late.
     begins_after: Option<Duration>,
     begins_at: Option<Instant>,
-    /// The connections of operators.
+    /// Connections from operators.
     operators: BTreeSet<ConnId>,
-    /// The connections of clients that ask what was changed, and what they asked.
+    /// Connections from clients that request invalidations, and the state of their requests.
     curious: BTreeSet<ConnId>,
     questions: Questions,
-    /// The host whose node is to take data again, until the map says that it does.
+    /// The host whose node is being reactivated, until the map shows it as active.
     awaited: Option<u8>,
     /// The progress of a graceful leave, if one was ordered.
     leaving: Option<admin::Leaving>,
-    /// Who votes, as its part of the log last had it.
+    /// The voters last seen in this node's metadata log.
     voters: Vec<RaftId>,
-    /// See [`Design::is_staggered`]; what clients send waits for that, or for the next step.
+    /// See [`Design::is_staggered`]. Client input then waits for a map change or for the next step.
     is_staggered: bool,
     is_over: bool,
-    /// Empty, for what its membership wants: its memory is used again.
+    /// Reusable buffer for the outputs of the member machine. It is empty between steps.
     wanted: Vec<MemberOutput>,
 }
 
-/// What the next process of a host is.
+/// The identity that a host's next process takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Successor {
-    /// The same node, with what its disk kept.
+    /// The same node, with the data that survived on its disk.
     SameNode,
-    /// A new node: it has another name, and nothing on its disk.
+    /// A new node, with a different name and an empty disk.
     NewNode,
 }
 
-/// What a node is made of beside its birth.
+/// The configuration of a simulated node, which applies to every process of its host.
 #[derive(Clone, Debug)]
 pub struct Design {
-    /// Hosts `0..hosts` are nodes, and the first process of the first host founds the cluster.
+    /// Number of hosts that run nodes, numbered from 0. The first process of host 0 bootstraps the
+    /// cluster.
     pub hosts: u32,
-    /// The slots of the cluster.
+    /// Number of slots in the cluster.
     pub slots: u16,
-    /// What the run tells it.
+    /// Conditions that the simulation run sets for the node.
     pub conditions: Rc<Conditions>,
-    /// What follows on a process of a host.
+    /// The identity of the host's later processes.
     pub successor: Successor,
-    /// The host's first process begins so late.
+    /// Startup delay of the host's first process.
     pub begins_after: Duration,
-    /// The host whose name it takes, if not its own.
+    /// The host whose node name this node uses, if not its own.
     pub name_of: Option<u32>,
-    /// Whether clients are served while its shards learn of a new map, one after the other.
+    /// Whether shards receive a new map one at a time, with clients being served in between.
     pub is_staggered: bool,
     /// When writes are acknowledged.
     pub ack: AckMode,
-    /// The host that votes and holds no data.
+    /// The host that votes but holds no data.
     pub witness: Option<u32>,
 }
 
 impl Design {
-    /// What makes the processes of a host.
+    /// Returns a factory for the processes of a host.
     #[must_use]
     pub fn into_factory(self) -> Factory {
         Box::new(move |birth| Box::new(Node::new(birth, &self)))
@@ -135,7 +139,7 @@ impl Design {
 }
 
 impl Node {
-    /// The process of a host.
+    /// Creates a process for a host.
     #[must_use]
     pub fn new(birth: &Birth<'_>, design: &Design) -> Self {
         let Design { hosts, slots, .. } = *design;
@@ -207,46 +211,47 @@ impl Node {
         }
     }
 
-    /// Whether it is yet to come.
+    /// Returns whether the node is still in its startup delay.
     #[must_use]
     pub fn is_to_come(&self) -> bool {
         self.begins_after.is_some()
     }
 
-    /// Its part of the cluster.
+    /// Returns the node's cluster controller.
     #[must_use]
     pub fn core(&self) -> &Controller {
         self.participant.core()
     }
 
-    /// Whether it and the others hear each other directly.
+    /// Returns whether the direct links between this node and its heartbeat peers work in both
+    /// directions.
     #[must_use]
     pub fn hears_all(&self) -> bool {
         self.participant.hears_all()
     }
 
-    /// Its shards.
+    /// Returns the node's shards.
     #[must_use]
     pub fn shards(&self) -> &Shards {
         &self.shards
     }
 
-    /// What it is to a slot.
+    /// Returns the node's role for `slot`.
     #[must_use]
     pub fn role(&self, slot: Slot) -> Role {
         self.shards.role(slot)
     }
 
-    /// Checks what must always hold.
+    /// Checks the invariants of the node's shards.
     ///
     /// # Panics
     ///
-    /// When it does not.
+    /// If an invariant is violated.
     pub fn check_invariants(&self) {
         self.shards.check_invariants();
     }
 
-    /// Steps its membership, and does everything that comes of it.
+    /// Steps the member machine and processes all resulting outputs.
     fn with_participant(&mut self, now: Now, input: MemberInput<'_>, out: &mut Outputs) {
         let mut wanted = std::mem::take(&mut self.wanted);
         let before = Arc::clone(self.core().map());
@@ -265,7 +270,7 @@ impl Node {
         self.carry_on(now, out);
     }
 
-    /// Serves clients, and sends what the shards want sent, until there is nothing more to do.
+    /// Serves clients and sends the shards' messages until no work remains.
     fn carry_on(&mut self, now: Now, out: &mut Outputs) {
         while self.worker.is_asked() || !self.shards.post.get_mut().is_empty() {
             self.worker.serve(now, &self.shards, out);
@@ -296,7 +301,8 @@ impl Node {
                     out.connect(conn(connection), Address { host, port: PORT_PEER });
                 }
                 MemberOutput::Send { connection, frame } => out.send(conn(connection), frame),
-                // Whoever sends and reads does so through this thread.
+                // The simulator does all peer I/O on one thread, so there is no connection to hand
+                // over.
                 MemberOutput::ChannelOpen { .. }
                 | MemberOutput::SlotsOpen { .. }
                 | MemberOutput::RequestsOpen { .. } => {}
@@ -334,7 +340,7 @@ impl Node {
         self.wanted = wanted;
     }
 
-    /// Opens its doors.
+    /// Starts listening on all ports and starts the member machine.
     fn start(&mut self, now: Now, out: &mut Outputs) {
         out.push(Output::Listen { port: PORT_PEER, framing: Framing::Frames });
         out.push(Output::Listen { port: PORT_HTTP, framing: Framing::Stream });
@@ -345,7 +351,7 @@ impl Node {
         self.with_participant(now, MemberInput::Start, out);
     }
 
-    /// Tells a client what was changed since what it names.
+    /// Sends a client the invalidations after its cursor `since`.
     fn tell_changes(&self, (conn, since): (ConnId, &[u8]), now: Now, out: &mut Outputs) {
         let since = std::str::from_utf8(since).ok().and_then(|since| since.parse().ok());
         let mut bytes = out.buffer();
@@ -354,7 +360,7 @@ impl Node {
         out.send(conn, bytes);
     }
 
-    /// Counts changes of the voters, once there are three.
+    /// Records coverage when the voter set changes after it has reached three voters.
     fn look_at_voters(&mut self, out: &mut Outputs) {
         let Some(log) = self.core().log() else { return };
         let voters = &log.membership().voters;
@@ -457,7 +463,7 @@ impl Machine for Node {
             }
             Input::Synced(_) => MemberInput::Persisted,
             Input::DiskFailed(_) | Input::Contents { .. } => {
-                // A voter that cannot write cannot vote: its process ends.
+                // A voter that cannot write to its disk cannot vote, so the process exits.
                 self.is_over = true;
                 return out.push(Output::Exit);
             }

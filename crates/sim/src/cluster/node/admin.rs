@@ -17,10 +17,10 @@ use super::Node;
 use crate::cluster::operator::Order;
 use crate::machine::{Output, Outputs};
 
-/// Between two looks of a process that leaves, in ticks.
+/// Interval in ticks between retries of an operator's order.
 const TICKS_PER_LOOK: u64 = 10;
 
-/// The phases of a graceful leave, as the server goes through them when it is stopped.
+/// The phases of a graceful leave, which match those of a real server during shutdown.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Leaving {
     HandingOver(GracefulLeave),
@@ -30,7 +30,8 @@ pub(super) enum Leaving {
     },
 }
 
-/// Runs last half a minute, and requests take no time; few of them are about one key.
+/// Balancer tuning for simulated runs, which last half a minute, use no CPU time per request and
+/// have few requests per key.
 const TUNING: Tuning = Tuning {
     hold_s: 1,
     settle_s: 2,
@@ -42,7 +43,7 @@ const TUNING: Tuning = Tuning {
     ..Tuning::STANDARD
 };
 
-/// A namespace that comes and goes.
+/// Name of a namespace that is repeatedly created and dropped.
 const SPARE: &str = "spare";
 
 fn namespace(name: &str, ack: AckMode) -> NamespaceRecord {
@@ -50,18 +51,18 @@ fn namespace(name: &str, ack: AckMode) -> NamespaceRecord {
     NamespaceRecord { name, ack, default_ttl_ms: None, quota: None, is_evicted: true }
 }
 
-/// What a process calls its host's node.
+/// Returns the node name for `host`.
 pub(super) fn name_of(host: u32) -> NodeName {
     NodeName::new(&format!("n{host}")).expect("a name")
 }
 
-/// What a later process of a host calls its node where each is a new one.
+/// Returns the node name for a later process of `host`, in runs where each process is a new node.
 pub(super) fn name_of_next(host: u32, process: u32) -> NodeName {
     NodeName::new(&format!("n{host}-{process}")).expect("a name")
 }
 
 impl Node {
-    /// Does what an operator wants.
+    /// Executes an operator's order.
     pub(super) fn obey(&mut self, now: Now, order: Order, out: &mut Outputs) {
         out.note(|| format!("is told: {order:?}"));
         let command = match order {
@@ -98,7 +99,9 @@ impl Node {
         }
     }
 
-    /// Has the balancer act on what little happens in a run, and every read of another node's key ask for a loan; sets the mode of acknowledgements.
+    /// Proposes the run's acknowledgment mode and [`TUNING`] if the map differs. The tuning makes
+    /// the balancer react to the light load of a run, and makes every read of a remote key request
+    /// a hot-key lease.
     pub(super) fn tune(&mut self, now: Now, out: &mut Outputs) {
         let is_known = self.core().me().is_some();
         if is_known && self.core().map().ack != self.ack {
@@ -111,13 +114,14 @@ impl Node {
         }
     }
 
-    /// Asks again for a node that is to take data until the map says that it does, as `ringhold::control` does: the operator has the
-    /// next one leave in the belief that this one is back.
+    /// Repeats the request to activate a node until the map shows it as active, as the server's
+    /// admin API does. The operator assumes that this node is back before making the next one
+    /// leave.
     pub(super) fn ask_again(&mut self, now: Now, out: &mut Outputs) {
         let (Some(host), true) = (self.awaited, self.ticks.is_multiple_of(TICKS_PER_LOOK)) else {
             return;
         };
-        // Without a map nothing is known yet.
+        // The node has no map yet.
         let Some(command) = self.state_of(host, NodeState::Active) else { return };
         if self.core().map().is_changed_by(0, &command) {
             self.with_participant(now, MemberInput::Operate { command }, out);
@@ -126,19 +130,21 @@ impl Node {
         }
     }
 
-    /// An operator says `cluster force-takeover` here, and then `node remove --dead` of each of these.
+    /// Simulates an operator who runs `cluster force-takeover` on this node, and then
+    /// `node remove --dead` for each member in `gone`.
     pub fn force_takeover(&mut self, gone: Vec<Member>) {
         self.rescue = Some(gone);
     }
 
-    /// Goes on with that, until the map shows all of it.
+    /// Advances a forced takeover until the map reflects all of its steps.
     pub(super) fn take_over(&mut self, now: Now, out: &mut Outputs) {
         let Some(gone) = self.rescue.take_if(|_| self.ticks.is_multiple_of(TICKS_PER_LOOK)) else {
             return;
         };
         let map = Arc::clone(self.core().map());
-        // Voters may have been added before the loss. Who is told that there is a leader only removes the dead: an order that
-        // stood until the next fault would take over beside a cluster that lives.
+        // Voters may have been added before the loss, so a leader may still exist. In that case
+        // only remove the dead members. A takeover order that stayed pending until the next fault
+        // would split a live cluster.
         if map.cluster_incarnation > 1 {
             out.cover("cluster.taken-over");
         } else if !self.core().is_led(now.instant) {
