@@ -347,7 +347,7 @@ impl ClientRecord {
             names.library,
             names.library_version,
         );
-        debug_assert!(written.is_ok(), "a string takes everything");
+        debug_assert!(written.is_ok(), "writing to a String cannot fail");
     }
 
     /// Returns the age of the connection, in seconds.

@@ -41,7 +41,7 @@ pub enum Disposition {
 
 /// The state of one connection.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "facts about a connection, in any combination")]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags of a connection")]
 pub struct Session {
     pub(crate) speaks: ProtocolState,
     /// Input that was received but not executed.

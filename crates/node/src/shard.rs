@@ -608,7 +608,7 @@ impl ShardState {
     /// before any client observes it.
     pub fn reap(&mut self, key: Key<'_>, now: Now) {
         let kept = self.update(key, now, |_| Decision::Keep);
-        assert!(kept.is_ok(), "keeping needs no room");
+        assert!(kept.is_ok(), "keeping an entry needs no memory");
     }
 
     /// Evicts one of this shard's segments to free memory for its own next write. Returns false if

@@ -536,7 +536,7 @@ impl RequestBatch {
                 ProtocolState::Resp(_),
             )
             | (RequestKind::HandOver, ProtocolState::Http(_)) => {
-                unreachable!("a session's requests are of its protocol")
+                unreachable!("a session only has requests of its own protocol")
             }
         }
         self.effort += access.take_effort();

@@ -160,25 +160,25 @@ mod tests {
             }
         };
         for micros in 0..9 {
-            assert_eq!(look(&mut borrowed, micros, "GET k"), Ok(false), "seldom until now");
+            assert_eq!(look(&mut borrowed, micros, "GET k"), Ok(false), "not hot yet");
         }
         assert_eq!(look(&mut borrowed, 9, "GET k"), Ok(true));
         borrowed.asked(7, Ticket(3), at(9));
-        assert_eq!(look(&mut borrowed, 10, "GET k"), Ok(false), "it is asked for once");
+        assert_eq!(look(&mut borrowed, 10, "GET k"), Ok(false), "the lease is requested only once");
         borrowed.lent(Ticket(4), LOAN, b"another's");
         borrowed.lent(Ticket(3), LOAN, b"v");
         assert_eq!(look(&mut borrowed, 200, "GET k"), Err(b"v".to_vec()));
-        assert_eq!(look(&mut borrowed, 200, "GET other"), Ok(false), "the same bytes alone");
-        assert_eq!(look(&mut borrowed, 3000, "GET k"), Ok(true), "before it ends it is renewed");
+        assert_eq!(look(&mut borrowed, 200, "GET other"), Ok(false), "only an identical request hits");
+        assert_eq!(look(&mut borrowed, 3000, "GET k"), Ok(true), "the lease is renewed before it expires");
         borrowed.asked(7, Ticket(5), at(3000));
         assert_eq!(look(&mut borrowed, 5008, "GET k"), Err(b"v".to_vec()));
-        assert_eq!(look(&mut borrowed, 5009, "GET k"), Ok(false), "it is over");
+        assert_eq!(look(&mut borrowed, 5009, "GET k"), Ok(false), "the lease has expired");
         borrowed.lent(Ticket(5), LOAN, b"w");
         assert_eq!(look(&mut borrowed, 5010, "GET k"), Err(b"w".to_vec()));
         assert_eq!(
             look(&mut borrowed, 1_000_000, "GET k"),
             Ok(false),
-            "it was not asked for any more"
+            "the key is no longer hot"
         );
     }
 }

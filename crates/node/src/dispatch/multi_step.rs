@@ -104,7 +104,7 @@ impl RequestBatch {
         let (Some((mut running, answers)), ProtocolState::Resp(resp)) =
             (round.into_answers(&words), &mut session.speaks)
         else {
-            unreachable!("a round belongs to a procedure of a RESP client")
+            unreachable!("a step belongs to a multi-step command of a RESP client")
         };
         let next = running.procedure.advance(answers, resp);
         self.follow(next, running, session);

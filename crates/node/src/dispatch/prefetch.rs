@@ -57,7 +57,7 @@ pub(crate) struct Place {
     may_write: bool,
 }
 
-const _: () = assert!(size_of::<Option<Place>>() == 16, "a part of every request");
+const _: () = assert!(size_of::<Option<Place>>() == 16, "every request contains one, so it must stay small");
 
 impl Place {
     #[inline(always)]
@@ -85,7 +85,7 @@ pub(crate) struct Block<'c, C: ShardLocks> {
 
 /// Lock index of a request that has no key.
 const NO_LOCK: u8 = u8::MAX;
-const _: () = assert!(BLOCK_LEN < NO_LOCK as usize, "a lock's number fits its byte");
+const _: () = assert!(BLOCK_LEN < NO_LOCK as usize, "a lock index must fit in a byte");
 
 impl<'c, C: ShardLocks> Block<'c, C> {
     /// Creates a block without requests.

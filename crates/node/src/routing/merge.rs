@@ -72,7 +72,7 @@ pub(crate) fn tell_doubt(answers: &[Vec<u8>], out: &mut Vec<u8>) -> bool {
     }
     // Keep only the error code, because the message may claim that nothing was executed.
     let code = error[1..].split(u8::is_ascii_whitespace).next().unwrap_or_default();
-    let cause = format!("a part was answered with {}", code.escape_ascii());
+    let cause = format!("a part failed with {}", code.escape_ascii());
     let tally = Tally { done, in_doubt, all: answers.len() };
     Encoder::new(out, Protocol::Two).error(&tally.text(&cause));
     true

@@ -183,7 +183,7 @@ impl Failed {
     fn of(answer: &[u8]) -> Self {
         let Some(text) = answer.strip_prefix(b"-") else {
             return Self {
-                text: "ERR unexpected answer of another node".into(),
+                text: "ERR unexpected reply from another node".into(),
                 is_in_doubt: true,
             };
         };

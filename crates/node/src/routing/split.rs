@@ -176,8 +176,8 @@ fn split_by_keys(
     let (Routing::PerSlot(combine), &[KeySpec { step, .. }]) = (command.routing, command.keys)
     else {
         return Err(Failure::owned(format!(
-            "ERR in a transaction on several nodes the keys of '{}' need one slot: give them a hash tag, as in \
-             {{user1}}:a and {{user1}}:b",
+            "ERR in a transaction that spans several nodes, the keys of '{}' must be in one slot: \
+             use a hash tag, as in {{user1}}:a and {{user1}}:b",
             command.name
         )));
     };
@@ -270,7 +270,7 @@ mod tests {
                 at - word.len()..at
             })
             .collect();
-        let id = find(words[0].as_bytes()).expect("a command");
+        let id = find(words[0].as_bytes()).expect("known command");
         act(id, Args { input: &input, ranges: &ranges })
     }
 
@@ -297,7 +297,7 @@ mod tests {
     fn parts_have_the_words_of_their_slots() {
         let (parts, how) =
             with_args(&["MGET", "a", "b", "{a}2"], |id, args| split(id, args, (seed(), &[])))
-                .expect("it can be divided");
+                .expect("MGET can be split");
         assert!(matches!(how, Merge::Interleave(places) if places == [0, 1, 0]));
         let texts: Vec<_> = parts.iter().map(|(_, bytes)| String::from_utf8_lossy(bytes)).collect();
         assert_eq!(
@@ -305,6 +305,6 @@ mod tests {
             ["*3\r\n$4\r\nMGET\r\n$1\r\na\r\n$4\r\n{a}2\r\n", "*2\r\n$4\r\nMGET\r\n$1\r\nb\r\n"]
         );
         let refused = with_args(&["RENAME", "a", "b"], |id, args| split(id, args, (seed(), &[])));
-        assert!(refused.is_err(), "its parts depend on one another");
+        assert!(refused.is_err(), "the parts of RENAME depend on each other");
     }
 }

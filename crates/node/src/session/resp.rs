@@ -24,7 +24,7 @@ const WATCHED_LEN: usize = 192;
 
 /// The options and transaction state of a RESP connection.
 #[derive(Debug)]
-#[expect(clippy::struct_excessive_bools, reason = "what a client may choose, in any combination")]
+#[expect(clippy::struct_excessive_bools, reason = "independent client options")]
 pub struct RespSession {
     /// The state that is visible to other connections.
     pub record: Arc<ClientRecord>,

@@ -125,7 +125,7 @@ impl Conditional {
             Some(failed) if is_untouched => failed.reply(),
             Some(failed) => Next::in_doubt(self.tally, &failed.cause()),
             None if is_declined => {
-                Next::in_doubt(self.tally, "a key was changed meanwhile and is left as it is")
+                Next::in_doubt(self.tally, "a key was modified concurrently and was not overwritten")
             }
             None => self.go_on(),
         }

@@ -105,7 +105,8 @@ impl Copying {
             (State::Deleting, Some(Item::Integer(1))) => reply(answer),
             (State::Deleting, Some(Item::Integer(0))) => Next::in_doubt(
                 Tally { done: 1, in_doubt: 0, all: 2 },
-                "the new key was written, but the old one had changed and is left as it is",
+                "the destination key was written, but the source key was modified concurrently \
+                 and was not deleted",
             ),
             (State::Writing | State::Deleting, _) => self.fail(&Failed::of(answer)),
         }
@@ -113,7 +114,8 @@ impl Copying {
 
     fn read(&mut self) -> Next {
         if self.attempts == ATTEMPTS_MAX {
-            let text = "TRYAGAIN the destination keeps changing and nothing was done, try again";
+            let text = "TRYAGAIN the destination key keeps being modified concurrently; nothing was \
+                 written, try again";
             return Next::Reply(error(text));
         }
         self.attempts += 1;

@@ -83,7 +83,7 @@ pub(super) fn begin(
         let (parts, how) = split((id, args), home, placement)?;
         commands.push((how, parts.len()));
         for (route, bytes) in parts {
-            let Route::Slot(slot) = route else { unreachable!("it is a command on keys") };
+            let Route::Slot(slot) = route else { unreachable!("a command with keys is routed by slot") };
             let place = place_of(slot, &mut shares, placement);
             shares[place].commands.extend(bytes);
             shares[place].is_write |= id.command().is_write();

@@ -33,7 +33,7 @@ impl Words for Plain {
 fn view() -> View {
     let settings = Settings { replicas: 1, ..Settings::STANDARD };
     let founding = Founding { cluster: ClusterId(1), hash_seed: 1, settings, slots: SLOTS };
-    let name = NodeName::new("a").expect("a name");
+    let name = NodeName::new("a").expect("valid name");
     let map = Map::founded(founding, name, Announcement::of(1, 1, "a:1"));
     View { map: Arc::new(map), me: FOUNDER, leases: Arc::new(Leases::default()) }
 }
@@ -88,12 +88,12 @@ fn replies_leave_in_the_order_of_their_requests() {
     world.backlog.push_ready(b"second;", &[], 0, world.now);
     world.push(9, commits(1, true), "third;");
     assert_eq!(world.backlog.release(9, Release::Done), Progress::All);
-    assert_eq!(world.backlog.release(7, Release::Done), Progress::Nothing, "it waits for another");
+    assert_eq!(world.backlog.release(7, Release::Done), Progress::Nothing, "one commit is still pending");
     world.leaves("");
     assert_eq!(world.backlog.release(8, Release::Done), Progress::All);
     world.leaves("first;second;third;");
     assert!(world.backlog.is_empty() && world.backlog.held_len() == 0);
-    assert_eq!(world.backlog.release(8, Release::Done), Progress::Nothing, "a ticket is used once");
+    assert_eq!(world.backlog.release(8, Release::Done), Progress::Nothing, "a ticket is released only once");
 }
 
 /// Queues a run of pipelined writes whose tickets start at `first`.
@@ -101,10 +101,10 @@ fn writes(world: &mut World, first: u32, texts: &[&str]) {
     let mut waiting = Waiting::of_write(first);
     let mut all = texts[0].to_owned();
     for text in &texts[1..] {
-        assert!(waiting.join(all.len(), text.len()), "they are as long");
+        assert!(waiting.join(all.len(), text.len()), "the replies have the same length");
         all.push_str(text);
     }
-    assert!(!waiting.join(all.len(), texts[0].len() + 1), "another length is another row");
+    assert!(!waiting.join(all.len(), texts[0].len() + 1), "a reply of another length needs its own entry");
     world.backlog.push(waiting, all.as_bytes(), &[], 0, world.now);
 }
 
@@ -113,11 +113,11 @@ fn replies_of_writes_that_came_together_leave_as_far_as_they_are_committed() {
     let mut world = World::new();
     writes(&mut world, 5, &["a;", "b;", "c;", "d;"]);
     world.push(9, commits(1, true), "e;");
-    assert_eq!(world.backlog.release(6, Release::Done), Progress::Nothing, "one before waits");
+    assert_eq!(world.backlog.release(6, Release::Done), Progress::Nothing, "an earlier write is pending");
     world.leaves("");
     assert_eq!(world.backlog.release(5, Release::Done), Progress::Some);
     world.leaves("a;b;");
-    assert_eq!(world.backlog.release(5, Release::Done), Progress::Nothing, "it has left");
+    assert_eq!(world.backlog.release(5, Release::Done), Progress::Nothing, "the reply was already released");
     assert_eq!(world.backlog.release(8, Release::Done), Progress::Nothing);
     assert_eq!(world.backlog.release(9, Release::Done), Progress::All);
     world.leaves("");
@@ -167,7 +167,7 @@ fn what_may_have_been_done_is_never_called_undone() {
     world.look();
     assert_eq!(world.sent, 1);
     assert_eq!(world.backlog.release(0, Release::InDoubt), Progress::All);
-    assert!(world.backlog.lose(FOUNDER), "its connection has ended");
+    assert!(world.backlog.lose(FOUNDER), "a request was in flight on the lost connection");
     world.leaves("-INDOUBT ;-INDOUBT ;");
     world.push(2, commits(1, true), "b;");
     world.now = world.now.after(ACK_TIMEOUT);
@@ -198,7 +198,7 @@ fn a_request_is_not_sent_before_the_map_that_it_needs() {
     world.look();
     assert!(world.backlog.answer(0, MapIdx(0), Outcome::Elsewhere(MapIdx(2))));
     world.look();
-    assert_eq!(world.sent, 1, "the map is still that of index 1");
+    assert_eq!(world.sent, 1, "the local map is still at index 1");
     Arc::make_mut(&mut world.view.map).idx = MapIdx(2);
     world.now = world.now.after(RETRY_EVERY);
     world.look();
@@ -218,7 +218,7 @@ fn who_turned_a_request_away_is_not_asked_again_at_once() {
     assert!(world.backlog.answer(0, MapIdx(0), Outcome::Elsewhere(MapIdx(1))));
     world.look();
     assert_eq!(world.sent, 1);
-    let care_at = world.backlog.care_at(world.now).expect("it is to be looked at");
+    let care_at = world.backlog.care_at(world.now).expect("a retry is scheduled");
     assert!(care_at <= world.now.after(RETRY_EVERY));
     world.now = care_at;
     world.look();
@@ -248,7 +248,7 @@ fn what_was_done_is_not_done_again_when_members_are_asked_anew() {
     Arc::make_mut(&mut world.view.map).idx = MapIdx(2);
     world.now = world.now.after(RETRY_EVERY);
     world.look();
-    assert_eq!(world.sent, 3, "the member is, the slot is not");
+    assert_eq!(world.sent, 3, "only the part for the member is resent");
     assert!(world.backlog.answer(1, MapIdx(2), Outcome::Done(b":5\r\n")));
     world.leaves("*2\r\n:1\r\n:5\r\n");
 }
@@ -258,7 +258,7 @@ fn a_command_that_was_done_in_part_is_in_doubt() {
     let (ok, again, full) = ("+OK\r\n", "-TRYAGAIN nothing was done\r\n", "-OOM no room\r\n");
     let doubt = |done, open, code| {
         format!(
-            "-INDOUBT {done} of 2 parts were done, {open} in doubt: a part was answered with {code}\r\n"
+            "-INDOUBT {done} of 2 parts were done, {open} in doubt: a part failed with {code}\r\n"
         )
     };
     let cases = [
@@ -290,13 +290,13 @@ fn who_joins_while_all_members_are_asked_is_asked_too() {
     world.look();
     // Another member joins and takes over a slot.
     let register = Command::Register {
-        name: NodeName::new("b").expect("a name"),
+        name: NodeName::new("b").expect("valid name"),
         after: Incarnation(0),
         announced: Box::new(Announcement::of(2, 2, "b:1")),
     };
     let map = Arc::make_mut(&mut world.view.map);
     map.apply(MapIdx(2), 1, &[register]);
-    let newcomer = map.members().last().expect("it is registered");
+    let newcomer = map.members().last().expect("the member is registered");
     let batch = |as_of| Batch { slots: SlotSet::all(), as_of: MapIdx(as_of) };
     let members = vec![newcomer];
     map.apply(MapIdx(3), 1, &[Command::SetFilling { batch: batch(2), members, term: 1 }]);
@@ -312,7 +312,7 @@ fn who_joins_while_all_members_are_asked_is_asked_too() {
     world.now = world.now.after(RETRY_EVERY);
     let mut asked = Vec::new();
     world.backlog.look(world.now, &world.view, |to, frame| {
-        let (_, number) = place_of(ticket_of(&frame).expect("a request"));
+        let (_, number) = place_of(ticket_of(&frame).expect("request frame"));
         asked.push((to, number));
     });
     assert_eq!(asked, [(FOUNDER, 0), (newcomer, 1)]);
@@ -368,7 +368,7 @@ fn a_flush_in_a_transaction_is_not_repeated_after_a_later_write() {
     for (number, by, answer) in [(0, 1, "+OK\r\n"), (1, 0, "+OK\r\n"), (2, 3, ":1\r\n")] {
         world.now = world.now.after(RETRY_EVERY);
         world.look();
-        assert_eq!(world.sent, number as usize + 1, "one at a time, each once");
+        assert_eq!(world.sent, number as usize + 1, "parts are sent one at a time, each once");
         assert!(world.backlog.answer(number, MapIdx(by), Outcome::Done(answer.as_bytes())));
         Arc::make_mut(&mut world.view.map).idx.0 += 1;
     }
@@ -401,7 +401,7 @@ fn a_member_that_is_behind_is_asked_again_alone() {
     assert!(world.backlog.answer(1, MapIdx(2), Outcome::Elsewhere(MapIdx(1))));
     world.now = world.now.after(RETRY_EVERY);
     world.look();
-    assert_eq!(world.sent, 3, "a second flush at the other could come after the reply");
+    assert_eq!(world.sent, 3, "a repeated flush on the other member could run after the reply");
     for number in [0, 1] {
         assert!(world.backlog.answer(number, MapIdx(2), Outcome::Done(b"+OK\r\n")));
     }
@@ -428,16 +428,16 @@ fn a_member_that_has_copies_alone_is_asked_about_itself_and_not_about_slots() {
     let mut world = World::new();
     let map = Arc::make_mut(&mut world.view.map);
     let (name, announced) =
-        (NodeName::new("b").expect("a name"), Box::new(Announcement::of(2, 2, "b:1")));
+        (NodeName::new("b").expect("valid name"), Box::new(Announcement::of(2, 2, "b:1")));
     map.apply(MapIdx(2), 1, &[Command::Register { name, after: Incarnation(0), announced }]);
-    let other = map.members().last().expect("it is registered");
+    let other = map.members().last().expect("the member is registered");
     let ask = |world: &mut World, number, about| {
         world.push(number, parts(&[Route::Member(other, about)], Merge::Concatenate), "");
         world.backlog.look(world.now, &world.view, |_, _| world.sent += 1);
         world.leaves(if world.sent == 0 { "*0\r\n" } else { "" });
         world.sent
     };
-    assert_eq!(ask(&mut world, 0, About::Itself), 0, "it holds nothing");
+    assert_eq!(ask(&mut world, 0, About::Itself), 0, "a member without replicas is skipped");
     let batch = Batch { slots: SlotSet::all(), as_of: MapIdx(2) };
     let fill = Command::SetFilling { batch, members: vec![other], term: 1 };
     Arc::make_mut(&mut world.view.map).apply(MapIdx(3), 1, &[fill]);
@@ -457,7 +457,7 @@ fn nobody_is_taken_to_have_no_slots_by_a_map_that_is_known_to_be_old() {
     // In the next map, the first member has no slots and the second member has them all.
     let map = Arc::make_mut(&mut world.view.map);
     let (name, announced) =
-        (NodeName::new("b").expect("a name"), Box::new(Announcement::of(2, 2, "b:1")));
+        (NodeName::new("b").expect("valid name"), Box::new(Announcement::of(2, 2, "b:1")));
     let commands = [
         Command::Register { name, after: Incarnation(0), announced },
         Command::DeclareDead { member: FOUNDER, term: None },
@@ -490,12 +490,12 @@ fn answers_that_a_client_does_not_take_are_dropped_and_asked_for_in_their_turn()
         assert!(session.answered(number, MapIdx(0), Outcome::Done(&value), &held));
     }
     assert_eq!(held.bytes() + FREE_LEN_MAX, 2 * value.len());
-    world.backlog = *session.backlog.take().expect("it waits");
+    world.backlog = *session.backlog.take().expect("replies are pending");
     world.now = world.now.after(10 * ACK_TIMEOUT);
     for number in 2..30 {
         world.backlog.resume(Resume::Next, world.now, || true);
         world.look();
-        assert_eq!(world.sent, 30 + number as usize - 1, "one at a time");
+        assert_eq!(world.sent, 30 + number as usize - 1, "requests are resent one at a time");
         assert!(world.backlog.answer(number, MapIdx(0), Outcome::Done(b"")));
     }
     let mut out = Output::default();
@@ -542,7 +542,7 @@ fn nothing_of_a_transaction_overtakes_a_command_that_may_be_put_off() {
     let [one, other] = [Slot::MIN, Slot::of_key(b"k")].map(Route::Slot);
     let mut waits = parts(&[one, one, one, other], Merge::Each(vec![(Merge::One, 1); 4]));
     let kinds = [Kind::Write, Kind::Read, Kind::Write, Kind::Write];
-    waits.others_mut().expect("they are parts").set_kinds(&kinds);
+    waits.others_mut().expect("the entry is a forwarded request").set_kinds(&kinds);
     world.push(0, waits, "");
     let done = Outcome::Done(b":1;");
     for (sent, number, outcome) in
