@@ -297,7 +297,7 @@ impl Node {
         for output in wanted.drain(..) {
             match output {
                 MemberOutput::Connect { connection, address } => {
-                    let host = HostId(address.parse().expect("an address is a host"));
+                    let host = HostId(address.parse().expect("a simulated address is a host number"));
                     out.connect(conn(connection), Address { host, port: PORT_PEER });
                 }
                 MemberOutput::Send { connection, frame } => out.send(conn(connection), frame),
@@ -324,10 +324,10 @@ impl Node {
                 MemberOutput::Unsent { frames, .. } => self.worker.unsent(&frames),
                 MemberOutput::Lost { to } => self.worker.lost(to),
                 MemberOutput::Misbehaved { from } => {
-                    panic!("{from:?} misbehaves, and every node here is an honest one")
+                    panic!("{from:?} violated the peer protocol, but no simulated node is malicious")
                 }
-                MemberOutput::OtherVersion { .. } => unreachable!("all are of one version"),
-                MemberOutput::Called { .. } => unreachable!("there is one cluster in a run"),
+                MemberOutput::OtherVersion { .. } => unreachable!("all simulated nodes run the same version"),
+                MemberOutput::Called { .. } => unreachable!("a run has only one cluster"),
                 MemberOutput::NameTaken | MemberOutput::Superseded => {
                     if matches!(output, MemberOutput::NameTaken) {
                         out.cover("cluster.name-taken");
@@ -456,7 +456,7 @@ impl Machine for Node {
                     return self.tell_changes((conn, bytes), now, out);
                 }
                 if self.operators.contains(&conn) {
-                    let order = Order::of(bytes).expect("operators say what they want");
+                    let order = Order::of(bytes).expect("operators send valid orders");
                     return self.obey(now, order, out);
                 }
                 MemberInput::Received { connection: number(conn), frame: bytes }
@@ -473,7 +473,7 @@ impl Machine for Node {
 }
 
 fn conn(connection: u64) -> ConnId {
-    ConnId(u32::try_from(connection).expect("few connections in a run"))
+    ConnId(u32::try_from(connection).expect("connection ids fit in 32 bits"))
 }
 
 fn number(conn: ConnId) -> u64 {

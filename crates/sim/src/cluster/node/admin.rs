@@ -53,18 +53,18 @@ fn namespace(name: &str, ack: AckMode) -> NamespaceRecord {
 
 /// Returns the node name for `host`.
 pub(super) fn name_of(host: u32) -> NodeName {
-    NodeName::new(&format!("n{host}")).expect("a name")
+    NodeName::new(&format!("n{host}")).expect("valid name")
 }
 
 /// Returns the node name for a later process of `host`, in runs where each process is a new node.
 pub(super) fn name_of_next(host: u32, process: u32) -> NodeName {
-    NodeName::new(&format!("n{host}-{process}")).expect("a name")
+    NodeName::new(&format!("n{host}-{process}")).expect("valid name")
 }
 
 impl Node {
     /// Executes an operator's order.
     pub(super) fn obey(&mut self, now: Now, order: Order, out: &mut Outputs) {
-        out.note(|| format!("is told: {order:?}"));
+        out.note(|| format!("received order: {order:?}"));
         let command = match order {
             Order::Drain(host) => self.state_of(host, NodeState::Draining),
             Order::Activate(host) => {
