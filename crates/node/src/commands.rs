@@ -332,10 +332,12 @@ pub fn broken(error: DecodeError, counts: &mut Counts, out: &mut Output) {
 pub(crate) fn fault(fault: Fault, out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two).error(match fault {
         Fault::InDoubt => {
-            "INDOUBT the write was executed and not acknowledged in time: read the key to see whether it took effect"
+            "INDOUBT the write was executed but timed out waiting for acknowledgment: read the \
+             key to check whether it took effect"
         }
         Fault::NotServed => {
-            "TRYAGAIN the slot of the key is not served at the moment and nothing was done, try again"
+            "TRYAGAIN the key's slot is temporarily unavailable and the command was not executed, \
+             retry"
         }
         Fault::Down => "CLUSTERDOWN The cluster is down",
         Fault::TooFewCopies => "NOREPLICAS Not enough good replicas to write.",
@@ -345,13 +347,13 @@ pub(crate) fn fault(fault: Fault, out: &mut Output) {
 /// Appends the error reply for a command whose bytes arrived too slowly.
 pub fn too_slow(out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two)
-        .error("ERR the command comes too slowly: send it at once");
+        .error("ERR the command comes too slowly: timed out reading it, send it without pauses");
 }
 
 /// Appends the error reply for a command that timed out while the buffer budget was exhausted.
 pub fn crowded(out: &mut Output) {
     Encoder::new(&mut out.bytes, Protocol::Two).error(
-        "TRYAGAIN too many bytes of commands and answers are held for all clients, try again",
+        "TRYAGAIN too many bytes in flight for all clients (--max-in-flight), retry",
     );
 }
 

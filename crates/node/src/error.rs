@@ -29,20 +29,20 @@ impl Failure {
     pub const OUT_OF_MEMORY: Self =
         Self::text("OOM command not allowed when used memory > 'maxmemory'.");
     /// Memory is temporarily full. A retry may succeed.
-    pub const TRY_AGAIN: Self = Self::text("TRYAGAIN there is no room at the moment, try again");
+    pub const TRY_AGAIN: Self = Self::text("TRYAGAIN there is no room yet: out of memory while eviction catches up, retry");
 
     /// A connection would exceed the limit on watched keys.
     pub(crate) const TOO_MANY_WATCHED: Self = Self::text("ERR too many watched keys (16384)");
     /// A client sent a command that only cluster members may send.
     pub(crate) const INTERNAL: Self =
-        Self::text("ERR only the nodes of a cluster send this command");
+        Self::text("ERR this command is internal: only cluster nodes may send it");
 
     /// The command would exceed the buffer budget. The command is deferred, so clients never see
     /// this error.
-    pub(crate) const NO_ROOM: Self = Self::text("TRYAGAIN no room for the answer");
+    pub(crate) const NO_ROOM: Self = Self::text("TRYAGAIN the reply exceeds the buffer budget");
 
     /// The command has yielded and resumes in the next batch. Clients never see this error.
-    pub(crate) const UNFINISHED: Self = Self::text("TRYAGAIN the command goes on");
+    pub(crate) const UNFINISHED: Self = Self::text("TRYAGAIN the command is still in progress");
 
     /// Returns whether the command must be deferred instead of failing.
     pub(crate) fn is_put_off(&self) -> bool {
@@ -86,7 +86,7 @@ impl From<UpdateError> for Failure {
             UpdateError::Full { retry: true } | UpdateError::NeedRoom { .. } => Self::TRY_AGAIN,
             UpdateError::Full { retry: false } => Self::OUT_OF_MEMORY,
             UpdateError::TooManySpaces { max } => {
-                Self::owned(format!("ERR there are {max} namespaces with entries already"))
+                Self::owned(format!("ERR there are already {max} namespaces with entries, which is the limit"))
             }
             UpdateError::TooLarge { len, max } => Self::owned(format!(
                 "ERR value of {len} bytes exceeds the limit of {max} bytes (--max-value)"

@@ -74,7 +74,7 @@ pub(crate) fn hash_seed() -> HashSeed {
 /// Creates the shards of a small standalone node.
 pub(crate) fn bare_cells() -> Bare {
     let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
-    let geometry = Geometry::new(&config).expect("it can be divided");
+    let geometry = Geometry::new(&config).expect("the config is valid");
     let budget = Budget::new(&geometry);
     let cell = |idx| RefCell::new(ShardState::new(idx, &geometry, hash_seed(), &budget));
     Bare((0..geometry.shards).map(cell).collect())
@@ -100,7 +100,7 @@ struct World {
 impl World {
     fn new(session: impl FnOnce(Now) -> Session) -> Self {
         let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
-        let geometry = Geometry::new(&config).expect("it can be divided");
+        let geometry = Geometry::new(&config).expect("the config is valid");
         let budget = Budget::new(&geometry);
         let seed = HashSeed::new(7);
         let now = Now { instant: Instant(1), unix_micros: 1_800_000_000_000_000 };
@@ -119,7 +119,7 @@ impl World {
             budget,
             passwords: Passwords::default(),
             server_names: Vec::new(),
-            disabled_commands: Disabled::of(&["FLUSHALL".to_owned()]).expect("it is one"),
+            disabled_commands: Disabled::of(&["FLUSHALL".to_owned()]).expect("FLUSHALL is a command"),
             namespaces: crate::namespaces::Namespaces::default(),
             content_types: Arc::default(),
             tunables: Tunables::new(0, 1),
@@ -178,13 +178,13 @@ fn who_sends_a_long_command_waits_until_others_hold_less() {
     assert!(!world.one.0.waits_in_vain(&world.node, world.now));
     world.node.held.let_others();
     assert_eq!(world.one.0.room(&world.node), usize::MAX);
-    assert_eq!(world.one.0.room(&world.node), usize::MAX, "it goes on going first");
+    assert_eq!(world.one.0.room(&world.node), usize::MAX, "the session keeps the permit");
     assert!(!world.node.held.go_first());
     let rest = 900_000 - 60_000 - (FREE_LEN_MAX - start.len());
     assert_eq!(talk(&mut world, "v".repeat(rest).as_bytes()), "");
     world.check("\r\n", ":0\r\n");
     world.one.0.let_others(&world.node.held, FREE_LEN_MAX + 1);
-    assert!(!world.node.held.go_first(), "its answer is not taken");
+    assert!(!world.node.held.go_first(), "the permit is held until the reply is sent");
     world.one.0.let_others(&world.node.held, 10);
     assert!(world.node.held.go_first());
 }
@@ -197,33 +197,33 @@ fn a_long_answer_is_put_together_when_there_is_room() {
     let answer = format!("*{count}\r\n{}", format!("$1000\r\n{value}\r\n").repeat(count));
     let command = format!("MGET{}\r\n", " k".repeat(count));
     world.node.held.change(0, FREE_LEN_MAX + HELD_LEN_MAX);
-    assert!(world.node.held.go_first(), "another");
+    assert!(world.node.held.go_first(), "another client takes the permit");
     world.check(&format!("{command}PING\r\n"), "");
     assert!(world.one.0.is_paused());
     world.check("", "");
     world.node.held.let_others();
     world.check("", "");
-    assert!(world.one.0.has_work(), "now it goes first");
+    assert!(world.one.0.has_work(), "the session now has the permit");
     // The worker does this after every batch.
     world.one.0.let_others(&world.node.held, 0);
-    assert!(!world.node.held.go_first(), "until its answer is there");
+    assert!(!world.node.held.go_first(), "the permit is held until the reply is built");
     world.check("", &answer);
     world.check("", "+PONG\r\n");
     world.one.0.let_others(&world.node.held, 0);
     // Short replies are never deferred. Neither is a running transaction, which cannot be executed
     // twice.
-    assert!(world.node.held.go_first(), "another");
+    assert!(world.node.held.go_first(), "another client takes the permit");
     world.check("MGET k\r\n", &format!("*1\r\n$1000\r\n{value}\r\n"));
     let queued = format!("+OK\r\n+QUEUED\r\n*1\r\n{answer}");
     world.check(&format!("MULTI\r\n{command}EXEC\r\n"), &queued);
     let calls: Vec<_> = world.node.stats.calls().filter(|calls| calls.name == "mget").collect();
     assert!(matches!(calls[..], [Calls { calls: 3, rejected: 0, failed: 0, .. }]), "{calls:?}");
-    assert_eq!(world.node.stats.total(Counter::Hits), 201, "what was put off counts once");
+    assert_eq!(world.node.stats.total(Counter::Hits), 201, "a deferred command is counted once");
     // After a minute without progress, the deferred command fails.
     world.check(&command, "");
     world.now.instant = world.now.instant.after(ringhold_types::time::Duration::from_secs(60));
     let given_up =
-        "-TRYAGAIN too many bytes of commands and answers are held for all clients, try again\r\n";
+        "-TRYAGAIN too many bytes in flight for all clients (--max-in-flight), retry\r\n";
     world.check("", given_up);
     assert_eq!(world.one.0.fate(), crate::session::Disposition::Close);
 }
@@ -261,7 +261,7 @@ fn a_get_and_a_set_in_place_allocate_nothing() {
     let gets: String =
         (0..100).map(|number| format!("*2\r\n$3\r\nGET\r\n$8\r\n{}\r\n", key(number))).collect();
     let counted = allocation_counter::measure(|| drop(std::hint::black_box(vec![0_u8; 8])));
-    assert_eq!(counted.count_total, 1, "what is measured can be seen");
+    assert_eq!(counted.count_total, 1, "the allocation counter works");
     let mut world = World::resp();
     for requests in [&sets, &gets] {
         // Warm up: the first batches allocate the buffers that later ones reuse.
@@ -300,7 +300,7 @@ fn leave_to_send_a_body_is_given_after_an_interrupted_turn_too() {
     let get = "GET /v1/keys/k HTTP/1.1\r\nHost: localhost\r\n\r\n".repeat(100);
     let put = format!("PUT /v1/keys/k {fields} 5\r\nExpect: 100-continue\r\n\r\n");
     world.turn(format!("{get}{put}").as_bytes());
-    assert!(world.one.0.has_work(), "the answers are longer than those of one turn");
+    assert!(world.one.0.has_work(), "the responses do not fit in one batch");
     while world.one.0.has_work() {
         world.turn(b"");
     }
@@ -339,7 +339,7 @@ fn a_long_command_is_not_decoded_before_it_can_be_whole() {
     assert_eq!(answers, b"+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n");
     assert!(
         gathered > pieces - 10,
-        "{gathered} of {pieces} pieces were only put behind the others"
+        "only {gathered} of {pieces} chunks were buffered without decoding"
     );
     world.cells.0.iter().for_each(|cell| cell.borrow().check_invariants());
 }
@@ -385,7 +385,7 @@ fn a_conversation_is_the_same_however_its_bytes_are_split() {
     let expected = whole(50_000);
     assert!(expected.ends_with(b":2\r\n") && expected.len() > 70_000);
     for step in [1, 7, 64, 1000, 65_536] {
-        assert!(whole(step) == expected, "in pieces of {step}");
+        assert!(whole(step) == expected, "in chunks of {step} bytes");
     }
 }
 
@@ -398,7 +398,7 @@ fn talk(world: &mut World, mut bytes: &[u8]) -> String {
         bytes = &bytes[len..];
         answers.extend_from_slice(&world.turn.output().bytes);
     }
-    String::from_utf8(answers).expect("answers are text")
+    String::from_utf8(answers).expect("replies are UTF-8")
 }
 
 #[test]
@@ -410,10 +410,10 @@ fn values_of_a_command_with_several_go_into_pages_as_they_come() {
     let mut world = World::resp();
     let before = world.node.budget.used();
     assert_eq!(talk(&mut world, format!("{start}{}", &longer[..900_000]).as_bytes()), "");
-    assert_eq!(world.node.held.bytes(), 0, "nothing of it is gathered");
-    assert!(world.node.budget.used() - before >= 1_100_000, "the store has it");
+    assert_eq!(world.node.held.bytes(), 0, "the values are not buffered");
+    assert!(world.node.budget.used() - before >= 1_100_000, "the values are in the store's pages");
     world.one.0.end(&world.cells, &world.node);
-    assert_eq!(world.node.budget.used(), before, "what is abandoned is given back");
+    assert_eq!(world.node.budget.used(), before, "an abandoned command releases its pages");
     let mut world = World::resp();
     let answers = talk(&mut world, format!("{start}{longer}\r\n").as_bytes());
     assert_eq!(answers, "+OK\r\n");
@@ -443,7 +443,7 @@ fn what_is_added_to_a_value_goes_into_pages_as_it_comes() {
         let set = format!("*3\r\n$3\r\nSET\r\n$1\r\na\r\n$1000000\r\n{added}\r\n");
         assert_eq!(talk(&mut world, set.as_bytes()), "+OK\r\n");
         assert_eq!(talk(&mut world, format!("{start}{}", &added[..900_000]).as_bytes()), "");
-        assert_eq!(world.node.held.bytes(), 0, "nothing of it is gathered");
+        assert_eq!(world.node.held.bytes(), 0, "the data is not buffered");
         // Another upload uses up the in-flight page limit. Copying the old value must not count
         // against it.
         let rest = world.node.geometry.value_len_max - 1_100_000;
@@ -453,7 +453,7 @@ fn what_is_added_to_a_value_goes_into_pages_as_it_comes() {
             world.now,
         );
         assert_eq!(talk(&mut world, format!("{}\r\n", &added[900_000..]).as_bytes()), answer);
-        drop(other.expect("there is room"));
+        drop(other.expect("the pages were allocated"));
         world.cells.0.iter().for_each(|cell| cell.borrow().check_invariants());
     }
     for verb in ["append", "prepend"] {
@@ -463,7 +463,7 @@ fn what_is_added_to_a_value_goes_into_pages_as_it_comes() {
         );
         let start = format!("{head}\r\n\r\n{}", &added[..900_000]);
         assert_eq!(talk(&mut world, start.as_bytes()), "");
-        assert_eq!(world.node.held.bytes(), 0, "nothing of it is gathered");
+        assert_eq!(world.node.held.bytes(), 0, "the data is not buffered");
         let answer = talk(&mut world, &added.as_bytes()[900_000..]);
         assert!(answer.starts_with("HTTP/1.1 204 "), "{answer}");
     }
@@ -492,7 +492,7 @@ fn what_is_added_to_a_value_is_gathered_while_others_take_the_room() {
         let expected = if is_http { "HTTP/1.1 204 " } else { ":1000000\r\n" };
         assert!(answer.starts_with(expected), "{answer}");
         assert_eq!(world.node.held.bytes(), 0);
-        drop(other.expect("there is room"));
+        drop(other.expect("the pages were allocated"));
     }
 }
 
@@ -534,7 +534,7 @@ fn what_transactions_hold_is_in_the_account() {
     // Other clients use up the budget, which leaves only the per-connection allowance.
     let all = HELD_LEN_MAX + FREE_LEN_MAX;
     world.node.held.change(0, all);
-    assert!(world.node.held.go_first(), "another");
+    assert!(world.node.held.go_first(), "another client takes the permit");
     world.check(&format!("GET {}\r\n", key(1)), "+QUEUED\r\n");
     // The second queued command exhausts the allowance.
     world.check(&format!("GET {}\r\nGET k\r\n", key(2)), "+QUEUED\r\n");
@@ -566,5 +566,5 @@ fn commands_before_a_password_are_executed_in_one_turn() {
     world.check(&"PING\r\n".repeat(1_000), &"-NOAUTH Authentication required.\r\n".repeat(1_000));
     assert!(!world.one.0.has_work());
     world.turn(b"PING\r\nPI");
-    assert!(!world.one.0.has_work(), "more bytes have to come");
+    assert!(!world.one.0.has_work(), "the partial command needs more input");
 }

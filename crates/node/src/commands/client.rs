@@ -243,7 +243,7 @@ fn pause<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     let millis = millis.ok_or(Failure::BAD_TIMEOUT)?;
     let millis = u64::try_from(millis).map_err(|_| Failure::NEGATIVE_TIMEOUT)?;
     if call.node.process.is_draining.load(Ordering::Relaxed) {
-        return Err(Failure::text("ERR the node is stopping"));
+        return Err(Failure::text("ERR the node is shutting down"));
     }
     let until = call.now.unix().after(Duration::from_millis(millis));
     call.node.clients.pause(until, is_of_all, call.now);

@@ -54,7 +54,7 @@ pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
         return Err(NOT_HERE);
     }
     let view =
-        call.node.newest.get().ok_or(Failure::text("CLUSTERDOWN this node is no member yet"))?;
+        call.node.newest.get().ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"slots" => slots(&view, &mut call.reply()),
@@ -149,7 +149,7 @@ fn id_of(map: &Map, member: Member) -> String {
         Sha256::new().chain_update(map.cluster.0.to_le_bytes()).chain_update(name).finalize();
     digest.iter().take(20).fold(String::new(), |mut id, byte| {
         let written = write!(id, "{byte:02x}");
-        debug_assert!(written.is_ok(), "a string takes everything");
+        debug_assert!(written.is_ok(), "writing to a String cannot fail");
         id
     })
 }
@@ -258,7 +258,7 @@ fn nodes(view: &Arc<View>) -> String {
             } else {
                 write!(line, " {first}-{last}")
             };
-            debug_assert!(written.is_ok(), "a string takes everything");
+            debug_assert!(written.is_ok(), "writing to a String cannot fail");
         }
         text.extend([&line, "\n"]);
     }

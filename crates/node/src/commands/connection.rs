@@ -1,5 +1,5 @@
 //! Connection commands: handshake, authentication, database selection and reset.
-#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+#![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 use ringhold_wire::resp::Protocol;
 

@@ -28,7 +28,7 @@ impl<C: ShardLocks> Call<'_, '_, C> {
     /// ([`Call::copied_len`]).
     pub(super) fn check_reply_with(&self, start: usize, copied_len: usize) -> Done {
         if self.out.bytes.len() - start + copied_len > REPLY_LEN_MAX {
-            return Err(Failure::text("ERR the reply would exceed 64 MiB, ask for fewer keys"));
+            return Err(Failure::text("ERR the reply would exceed 64 MiB, request fewer keys"));
         }
         self.check_room(start)
     }

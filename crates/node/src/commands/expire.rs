@@ -50,7 +50,7 @@ pub(super) fn persist<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
 
 /// The `NX`, `XX`, `GT` and `LT` options, which decide whether a new deadline is applied.
 #[derive(Clone, Copy, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "words of a command, in many combinations")]
+#[expect(clippy::struct_excessive_bools, reason = "independent command options")]
 struct Condition {
     if_none: bool,
     if_some: bool,

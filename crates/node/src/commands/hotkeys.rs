@@ -31,13 +31,13 @@ const STOP_FIRST: Failure =
     Failure::text("ERR hotkey tracking session in progress, stop tracking first");
 const NO_METRICS: Failure = Failure::text("ERR METRICS parameter is required");
 const BAD_METRICS: Failure =
-    Failure::text("ERR METRICS takes how many there are, 1 or 2, and each of CPU and NET once");
+    Failure::text("ERR METRICS requires a count of 1 or 2, followed by CPU, NET or both");
 const BAD_COUNT: Failure = Failure::text("ERR COUNT must be between 1 and 64");
 const BAD_DURATION: Failure = Failure::text("ERR DURATION must be between 0 and 1000000");
 const BAD_SAMPLE: Failure = Failure::text("ERR SAMPLE ratio must be positive");
 const NO_SLOTS: Failure = Failure::text("ERR SLOTS parameter cannot be used in non-cluster mode");
 const BAD_SLOTS: Failure =
-    Failure::text("ERR SLOTS takes how many there are and the numbers of slots that this node has");
+    Failure::text("ERR SLOTS requires a count, followed by distinct slots that this node serves");
 
 /// `HOTKEYS START|STOP|GET|RESET|HELP`
 pub(super) fn hotkeys<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {

@@ -50,7 +50,8 @@ pub fn too_large() -> Refusal {
     Refusal {
         status: 413,
         code: "value-too-large",
-        detail: "the value is over this node's limit (--max-value), or over what its namespace's quota has room for",
+        detail: "the value exceeds this node's size limit (--max-value) or does not fit in its \
+             namespace's quota",
         is_head: false,
         allow: None,
         used: None,
@@ -64,7 +65,7 @@ pub fn crowded() -> Refusal {
     Refusal {
         status: 503,
         code: "too-much-in-flight",
-        detail: "too many bytes of requests and answers are held for all clients, try again",
+        detail: "too many bytes in flight for all clients (--max-in-flight), retry",
         ..too_large()
     }
 }
@@ -75,7 +76,7 @@ pub fn not_served() -> Refusal {
     Refusal {
         status: 503,
         code: "not-served",
-        detail: "the key's slot is not served at the moment and nothing was done, try again",
+        detail: "the key's slot is temporarily unavailable and the request was not executed, retry",
         used: Some(0),
         ..too_large()
     }
@@ -87,8 +88,8 @@ pub fn not_served() -> Refusal {
 pub fn down() -> Refusal {
     Refusal {
         code: "cluster-down",
-        detail: "the key's slot is not served and nothing was done: this node has no contact with a majority of those that decide \
-            who serves it, see GET /v1/cluster",
+        detail: "the key's slot is unavailable and the request was not executed: this node cannot \
+             reach a quorum of voters, see GET /v1/cluster",
         ..not_served()
     }
 }
@@ -99,7 +100,8 @@ pub fn too_few_copies() -> Refusal {
     Refusal {
         status: 503,
         code: "too-few-copies",
-        detail: "fewer nodes than --min-insync have the key's slot and nothing was done: start one, or wait for its copy",
+        detail: "the key's slot has fewer in-sync replicas than --min-insync and the write was not \
+             executed: start a node or wait for a replica to sync",
         used: Some(0),
         ..too_large()
     }
@@ -111,7 +113,8 @@ pub fn in_doubt() -> Refusal {
     Refusal {
         status: 504,
         code: "in-doubt",
-        detail: "the write was executed and not acknowledged in time: read the key to see whether it took effect",
+        detail: "the write was executed but timed out waiting for acknowledgment: read the key to \
+             check whether it took effect",
         used: Some(0),
         ..too_large()
     }
@@ -123,7 +126,7 @@ pub fn too_slow() -> Refusal {
     Refusal {
         status: 408,
         code: "request-too-slow",
-        detail: "the request comes too slowly: send it at once",
+        detail: "timed out reading the request: send it without pauses",
         ..too_large()
     }
 }
@@ -134,7 +137,7 @@ pub fn too_many_connections() -> Refusal {
     Refusal {
         status: 503,
         code: "too-many-connections",
-        detail: "this node has as many connections as it may (--max-connections), try again",
+        detail: "too many connections to this node (--max-connections), retry",
         ..too_large()
     }
 }
@@ -165,7 +168,7 @@ pub fn request<C: ShardLocks>(
         answer.simple_problem(
             404,
             "no-such-namespace",
-            "no namespace has this name: PUT /v1/ns/{name} makes one",
+            "namespace not found: create it with PUT /v1/ns/{name}",
         );
         return answer.fate;
     };
@@ -279,8 +282,8 @@ pub fn refused(refusal: &Refusal, node: &NodeState, out: &mut Output) -> Disposi
     fate
 }
 
-/// Returns whether the request is authorized, so that its body may be streamed into the store. An
-/// unauthorized request takes no store memory, and is rejected once its body has arrived.
+/// Returns whether the request is authorized, so that its body may be streamed into the store. The
+/// large body of an unauthorized request is discarded as it arrives, and the error follows it.
 #[must_use]
 pub fn may_send(request: &Request<'_>, node: &NodeState) -> bool {
     denied(request, node).is_none()
@@ -308,11 +311,11 @@ pub fn refusal_of_access(
         return deny(
             403,
             "foreign-host",
-            "address this node by an IP address, localhost or a configured name",
+            "host name not allowed: use an IP address, localhost or a name set with --server-name",
         );
     }
     if origin.is_some_and(|origin| !is_own_page(origin, host)) {
-        return deny(403, "foreign-origin", "pages of other sites may not use this node");
+        return deny(403, "foreign-origin", "cross-origin requests are not allowed");
     }
     if node.passwords.are_required() {
         let token = authorization.and_then(|field| field.split_at_checked(7));
@@ -320,7 +323,7 @@ pub fn refusal_of_access(
             scheme.eq_ignore_ascii_case(b"bearer ") && node.passwords.accept(token.trim_ascii())
         });
         if !is_right {
-            return deny(401, "unauthorized", "send the password as Authorization: Bearer");
+            return deny(401, "unauthorized", "missing or wrong password: send it as Authorization: Bearer");
         }
     }
     None
@@ -415,7 +418,7 @@ fn content_type_of(request: &Request<'_>, answer: &mut Answer<'_>) -> Option<Own
         answer.simple_problem(
             400,
             "content-type-too-long",
-            "Content-Type has at most 255 bytes, with Content-Encoding 254 together",
+            "Content-Type is limited to 255 bytes, or 254 bytes combined with Content-Encoding",
         );
     }
     kept
@@ -442,12 +445,13 @@ fn put<C: ShardLocks>(
         Ok(Err(NotStored::LeaseLost)) => answer.simple_problem(
             412,
             "lease-lost",
-            "the fill lease has ended, or the key was written or deleted meanwhile: read it again",
+            "the fill lease expired, or the key was written or deleted in the meantime: read the \
+             key again",
         ),
         Ok(Err(NotStored::Endless)) => answer.simple_problem(
             400,
             "missing-ttl",
-            "stale_for= needs a ttl= to begin after, or a default one of the namespace",
+            "stale_for= requires ttl= or a default TTL on the namespace",
         ),
         Ok(Err(NotStored::Condition(before))) => answer.precondition_failed(before),
         Err(error) => answer.failed(error),

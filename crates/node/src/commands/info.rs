@@ -1,6 +1,6 @@
 //! `INFO`: the sections and fields that exporters, health checks and frameworks read, in the format
 //! of Redis 7.2.
-#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+#![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering::Relaxed;
@@ -27,7 +27,7 @@ struct Lines(String);
 impl Lines {
     fn add(&mut self, field: &str, value: impl std::fmt::Display) {
         let written = write!(self.0, "{field}:{value}\r\n");
-        debug_assert!(written.is_ok(), "a string takes everything");
+        debug_assert!(written.is_ok(), "writing to a String cannot fail");
     }
 }
 
@@ -116,7 +116,7 @@ fn clients<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
 }
 
 /// Formats a byte count for the `_human` fields, such as `1.50M`.
-#[expect(clippy::cast_precision_loss, reason = "two digits behind the point")]
+#[expect(clippy::cast_precision_loss, reason = "only two decimal places are shown")]
 fn human(bytes: u64) -> String {
     let units = ["B", "K", "M", "G", "T"];
     let (mut size, mut unit) = (bytes as f64, 0);
@@ -151,7 +151,7 @@ fn memory<C: ShardLocks>(call: &Call<'_, '_, C>, lines: &mut Lines) {
     lines.add("used_memory_overhead", used.saturating_sub(item_bytes));
     lines.add("maxmemory_policy", super::config::policy(node));
     let rss = process.rss_bytes.load(Relaxed);
-    #[expect(clippy::cast_precision_loss, reason = "two digits behind the point")]
+    #[expect(clippy::cast_precision_loss, reason = "only two decimal places are shown")]
     let ratio = rss as f64 / used.max(1) as f64;
     lines.add("mem_fragmentation_ratio", format!("{ratio:.2}"));
     lines.add("mem_fragmentation_bytes", i128::from(rss) - i128::from(used));

@@ -1,5 +1,5 @@
 //! Commands that work on keys of any value type.
-#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+#![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 use std::sync::Arc;
 

@@ -4,7 +4,7 @@
 //! encodes a position in that order: the slot in the upper bits and 26 bits of the hash in the
 //! lower bits. A cursor is therefore valid on every node and after a failover. A key that exists
 //! for the whole scan is returned regardless of concurrent writes.
-#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+#![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 use ringhold_store::entry::EntryRef;
 use ringhold_store::hash::HashSeed;
@@ -318,7 +318,7 @@ mod tests {
     #[test]
     fn a_cursor_is_a_place() {
         for (slot, fragment) in [(0, 0), (0, 1), (16_383, (1 << 26) - 1), (77, 5)] {
-            let place = Place { slot: Slot::new(slot).expect("a slot"), fragment };
+            let place = Place { slot: Slot::new(slot).expect("the slot is in range"), fragment };
             assert_eq!(Place::of_cursor(place.cursor()), Some(place));
         }
         assert_eq!(Place::of_cursor(1 << 40), None);

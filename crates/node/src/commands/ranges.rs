@@ -291,7 +291,7 @@ fn write_parts(
 /// Writes the segments that come before and after the streamed data in `writer`.
 fn write_around(writer: &mut LargeWriter, old: &Old, parts: &[Part<'_>]) {
     let is_received = |part: &Part<'_>| matches!(part, Part::Received(_));
-    let at = parts.iter().position(is_received).expect("what was received is a part");
+    let at = parts.iter().position(is_received).expect("the streamed data is one of the segments");
     let (before, after) = parts.split_at(at);
     writer.shift(before.iter().map(Part::len).sum());
     let mut offset = 0;

@@ -1,5 +1,5 @@
 //! Small server commands: `TIME`, `ROLE` and `WAIT`.
-#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+#![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 use std::sync::atomic::Ordering;
 

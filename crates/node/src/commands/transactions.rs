@@ -1,6 +1,6 @@
 //! Transactions. `MULTI` queues commands. `EXEC` locks all their shards and executes them if no
 //! watched key has changed.
-#![expect(clippy::unnecessary_wraps, reason = "all commands have one signature")]
+#![expect(clippy::unnecessary_wraps, reason = "all command handlers share one signature")]
 
 use ringhold_types::time::Now;
 use ringhold_wire::resp::table::CommandId;

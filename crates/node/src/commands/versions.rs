@@ -23,7 +23,7 @@ use crate::shard::content_types::ABSENT;
 const STALE_VERSION: Failure = Failure::text("ERR update version is stale");
 /// The argument is not a valid version.
 const NOT_VERSION: Failure = Failure::text("ERR version is not an integer or out of range");
-const ENDLESS: Failure = Failure::text("ERR STALEFOR needs a time to live to begin after");
+const ENDLESS: Failure = Failure::text("ERR STALEFOR needs a time to live: add EX or PX");
 
 /// `EXGET key [WITHTTL]`: returns the value and its version.
 ///

@@ -440,7 +440,7 @@ fn the_server_describes_itself() {
         world.turn(b"INFO stats\r\n");
         let text = String::from_utf8_lossy(&world.turn.output().bytes).into_owned();
         let line = text.lines().find_map(|line| line.strip_prefix("total_commands_processed:"));
-        line.expect("it is there").parse::<u64>().expect("a number")
+        line.expect("INFO has the field").parse::<u64>().expect("the field is a number")
     };
     check_in(&mut world, &[("GET a", NIL), ("GET a", NIL), ("GET a", NIL)]);
     assert!(commands(&mut world) >= 3);
@@ -609,7 +609,7 @@ fn keys_of_many_entries_leaves_others_their_turns() {
         world.turn(line.as_bytes());
         let mut turns = 1;
         while world.turn.output().bytes.is_empty() {
-            assert!(world.one.0.has_work() && turns < 10, "it goes on");
+            assert!(world.one.0.has_work() && turns < 10, "KEYS makes progress");
             world.turn(b"");
             turns += 1;
         }
@@ -673,7 +673,7 @@ fn a_connection_with_many_long_requests_leaves_others_their_turn() {
         let mut answered = 0;
         loop {
             let len = world.turn.output().bytes.len();
-            assert!(len < 500 * answer.len(), "{len} bytes in one turn: {request}");
+            assert!(len < 500 * answer.len(), "{len} bytes in one batch: {request}");
             answered += len;
             if !world.one.0.has_work() {
                 break;

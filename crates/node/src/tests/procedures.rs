@@ -44,7 +44,7 @@ fn queue_of(commands: &str) -> Queue {
         };
         let ranges: Vec<_> = line.split(' ').map(range).collect();
         let args = Args { input: line.as_bytes(), ranges: &ranges };
-        assert!(queue.push(find(args.get(0)).expect("a command"), args));
+        assert!(queue.push(find(args.get(0)).expect("the command exists"), args));
     }
     queue
 }
@@ -79,7 +79,7 @@ impl Cluster {
         let primary_of =
             &|slot: Slot| Some(Member { node: NodeId(slot.number().into()), ..Member::default() });
         let queue = queue_of(line);
-        let command = queue.iter().next().expect("a command");
+        let command = queue.iter().next().expect("the line has a command");
         let placement = Placement { seed: hash_seed(), primary_of };
         let (mut procedure, mut next) =
             match MultiStepCommand::begin(command, &self.client, placement) {
@@ -218,7 +218,7 @@ fn a_transaction_that_cannot_be_divided_is_refused_whole() {
 fn rounds_work_although_their_commands_are_disabled_for_clients() {
     let mut cluster = Cluster::new("SET a 1");
     let names = ["CLUSTER", "EXISTS"].map(str::to_owned);
-    cluster.world.node.disabled_commands = Disabled::of(&names).expect("they are commands");
+    cluster.world.node.disabled_commands = Disabled::of(&names).expect("the commands exist");
     assert_eq!(cluster.run("RENAME a b", &[]), "+OK");
     assert_eq!(cluster.run("MSETNX a 1 c 1", &[]), ":1");
 }

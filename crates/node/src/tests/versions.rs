@@ -141,7 +141,7 @@ fn wrong_words_are_refused() {
         ("EXSET a v KEEPTTL STALEFOR 1", SYNTAX),
         ("EXSET a v PX 0", INVALID),
         ("EXSET a v PX 1 STALEFOR 0", INVALID),
-        ("EXSET a v STALEFOR 1", "-ERR STALEFOR needs a time to live to begin after"),
+        ("EXSET a v STALEFOR 1", "-ERR STALEFOR needs a time to live: add EX or PX"),
         ("EXCAD a x", NO_VERSION),
         ("EXINCRBY a x", NO_INTEGER),
         ("EXINCRBY a 1 DEF x", NO_INTEGER),

@@ -151,29 +151,29 @@ impl<'a> Answer<'a> {
                 self.simple_problem(
                     503,
                     "no-room-now",
-                    "there is no room at the moment, try again",
+                    "out of memory while eviction catches up, retry",
                 );
             }
             UpdateError::Full { retry: false } => {
-                self.simple_problem(507, "no-room", "there is no room and nothing may be evicted");
+                self.simple_problem(507, "no-room", "out of memory and no entry can be evicted");
             }
             UpdateError::TooManySpaces { .. } => {
                 self.simple_problem(
                     507,
                     "too-many-namespaces",
-                    "use one of the 64 namespaces that have entries",
+                    "too many namespaces: at most 64 can hold entries",
                 );
             }
             UpdateError::TooLarge { .. } => self.problem(&too_large()),
             UpdateError::KeyTooLong { .. } => {
-                self.simple_problem(413, "key-too-long", "a key has at most 65535 bytes");
+                self.simple_problem(413, "key-too-long", "the key exceeds the limit of 65535 bytes");
             }
         }
     }
 
     /// Writes a 412 response with the entry's current version as its `ETag`.
     pub(super) fn precondition_failed(&mut self, version: Option<Version>) {
-        let detail = "the entry is not as the request's precondition says";
+        let detail = "the entry does not match the request's precondition";
         let body = self.problem_text((412, "precondition-failed", detail));
         let mut head = self.head(412);
         if let Some(Version(version)) = version {
@@ -220,7 +220,7 @@ impl<'a> Answer<'a> {
     }
 
     pub(super) fn missing(&mut self) {
-        let body = self.problem_text((404, "no-such-key", "no entry has this key"));
+        let body = self.problem_text((404, "no-such-key", "key not found"));
         let mut head = self.head(404);
         head.field("cache-status", b"ringhold; fwd=miss");
         head.field("content-type", b"application/problem+json");

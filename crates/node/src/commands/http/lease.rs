@@ -66,7 +66,7 @@ pub(super) fn fill_lease<C: ShardLocks>(
             Claim::NoRoom => answer.simple_problem(
                 503,
                 "too-many-leases",
-                "there is no room for one fill lease more, try again",
+                "too many outstanding fill leases, retry",
             ),
         }
     });

@@ -9,7 +9,7 @@ const NAME_LEN_MAX: usize = 16;
 const ROWS: usize = (2 * COMMANDS.len()).next_power_of_two();
 
 /// The hash table, with open addressing and linear probing.
-#[expect(clippy::indexing_slicing, reason = "evaluated when compiled")]
+#[expect(clippy::indexing_slicing, reason = "evaluated at compile time")]
 static NAMES: [(u128, Option<CommandId>); ROWS] = {
     let mut rows = [(0, None); ROWS];
     let mut idx = 0;
@@ -30,7 +30,7 @@ static NAMES: [(u128, Option<CommandId>); ROWS] = {
 #[expect(
     clippy::indexing_slicing,
     clippy::arithmetic_side_effects,
-    reason = "idx is within the name"
+    reason = "idx is less than the name's length"
 )]
 const fn pack(name: &[u8]) -> u128 {
     assert!(name.len() <= NAME_LEN_MAX);
@@ -43,7 +43,7 @@ const fn pack(name: &[u8]) -> u128 {
     packed
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "the hash folds the halves")]
+#[expect(clippy::cast_possible_truncation, reason = "the hash combines the two 64-bit halves")]
 const fn row_of(packed: u128) -> usize {
     let folded = (packed as u64) ^ ((packed >> 64) as u64).rotate_left(32);
     (folded.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (u64::BITS - ROWS.ilog2())) as usize
@@ -52,7 +52,7 @@ const fn row_of(packed: u128) -> usize {
 /// Looks up a command by name, ignoring case.
 #[inline]
 #[must_use]
-#[expect(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "rows are masked")]
+#[expect(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "the index is less than the table size")]
 pub fn find(name: &[u8]) -> Option<CommandId> {
     if name.is_empty() || name.len() > NAME_LEN_MAX {
         return None;

@@ -27,7 +27,7 @@ pub(super) const CLIENT: &[Command] = subcommands! {
     }
     {
         name: "client|id", arity: 2, since: "5.0.0", flags: SERVER,
-        summary: "Returns the number of the connection.",
+        summary: "Returns the connection's ID.",
     }
     {
         name: "client|info", arity: 2, since: "6.2.0", flags: SERVER, tips: VOLATILE,
@@ -36,7 +36,7 @@ pub(super) const CLIENT: &[Command] = subcommands! {
     {
         name: "client|kill", arity: -3, since: "2.4.0", flags: ADMIN,
         syntax: "<ip:port|<[ID client-id]|[TYPE <NORMAL|MASTER|SLAVE|REPLICA|PUBSUB>]|[USER username]|[ADDR ip:port]|[LADDR ip:port]|[SKIPME <YES|NO>]|[MAXAGE maxage]> [...]>",
-        complexity: O_CLIENTS, summary: "Closes connections.",
+        complexity: O_CLIENTS, summary: "Closes the connections that match the filters.",
     }
     {
         name: "client|list", arity: -2, since: "2.4.0", flags: ADMIN, tips: VOLATILE,
@@ -45,24 +45,27 @@ pub(super) const CLIENT: &[Command] = subcommands! {
     }
     {
         name: "client|no-evict", arity: 3, since: "7.0.0", flags: ADMIN,
-        syntax: "<ON|OFF>", summary: "Accepted: connections are never closed to make room.",
+        syntax: "<ON|OFF>",
+        summary: "Has no effect, because connections are never evicted to free memory.",
     }
     {
         name: "client|no-touch", arity: 3, since: "7.2.0", flags: SERVER,
-        syntax: "<ON|OFF>", summary: "Chooses whether reads of the connection count for eviction.",
+        syntax: "<ON|OFF>",
+        summary: "Sets whether the connection's reads count as accesses for eviction.",
     }
     {
         name: "client|pause", arity: -3, since: "3.0.0", flags: ADMIN,
-        syntax: "timeout [WRITE|ALL]", summary: "Has commands wait for a time.",
+        syntax: "timeout [WRITE|ALL]",
+        summary: "Delays all commands, or only writes, for a given time.",
     }
     {
         name: "client|reply", arity: 3, since: "3.2.0", flags: SERVER,
-        syntax: "<ON|OFF|SKIP>", summary: "Chooses whether commands are answered.",
+        syntax: "<ON|OFF|SKIP>", summary: "Turns replies on or off, or skips the next one.",
     }
     {
         name: "client|setinfo", arity: 4, since: "7.2.0", flags: SERVER,
         syntax: "<LIB-NAME libname|LIB-VER libver>",
-        summary: "Names the client's library and its version.",
+        summary: "Records the name or version of the client library.",
     }
     {
         name: "client|setname", arity: 3, since: "2.6.9", flags: SERVER,
@@ -71,11 +74,11 @@ pub(super) const CLIENT: &[Command] = subcommands! {
     {
         name: "client|unblock", arity: -3, since: "5.0.0", flags: ADMIN,
         syntax: "client-id [TIMEOUT|ERROR]", complexity: O_CLIENTS,
-        summary: "Ends the wait of a client in a blocking command.",
+        summary: "Wakes a client that is waiting in a blocking command.",
     }
     {
         name: "client|unpause", arity: 2, since: "6.2.0", flags: ADMIN,
-        summary: "Ends a pause.",
+        summary: "Ends a CLIENT PAUSE early.",
     }
 };
 
@@ -83,22 +86,22 @@ pub(super) const COMMAND: &[Command] = subcommands! {
     Command in Server:
     {
         name: "command|count", arity: 2, since: "2.8.13", flags: LSC,
-        complexity: O_COMMANDS, summary: "Returns the number of commands.",
+        complexity: O_COMMANDS, summary: "Counts the enabled commands.",
     }
     {
         name: "command|docs", arity: -2, since: "7.0.0", flags: LSC, tips: UNORDERED,
         syntax: "[command-name [command-name ...]]", complexity: O_COMMANDS,
-        summary: "Returns what commands do.",
+        summary: "Returns the summary and syntax of commands.",
     }
     {
         name: "command|getkeys", arity: -3, since: "2.8.13", flags: LSC,
         syntax: "command [argument [argument ...]]", complexity: O_KEYS,
-        summary: "Returns the keys among the words of a command.",
+        summary: "Lists the key arguments of a command line.",
     }
     {
         name: "command|getkeysandflags", arity: -3, since: "7.0.0", flags: LSC,
         syntax: "command [argument [argument ...]]", complexity: O_KEYS,
-        summary: "Returns the keys among the words of a command, and what is done with them.",
+        summary: "Lists the key arguments of a command line with their access flags.",
     }
     {
         name: "command|help", arity: 2, since: "5.0.0", flags: LSC,
@@ -107,12 +110,12 @@ pub(super) const COMMAND: &[Command] = subcommands! {
     {
         name: "command|info", arity: -2, since: "2.8.13", flags: LSC, tips: UNORDERED,
         syntax: "[command-name [command-name ...]]", complexity: O_COMMANDS,
-        summary: "Returns how commands are called.",
+        summary: "Returns the arity, flags and key positions of commands.",
     }
     {
         name: "command|list", arity: -2, since: "7.0.0", flags: LSC, tips: UNORDERED,
         syntax: "[FILTERBY <MODULE module-name|ACLCAT category|PATTERN pattern>]",
-        complexity: O_COMMANDS, summary: "Returns the names of the commands.",
+        complexity: O_COMMANDS, summary: "Lists command names.",
     }
 };
 
@@ -121,7 +124,8 @@ pub(super) const CONFIG: &[Command] = subcommands! {
     {
         name: "config|get", arity: -3, since: "2.0.0", flags: ADMIN,
         syntax: "parameter [parameter ...]",
-        complexity: "O(N) where N is the number of parameters", summary: "Returns settings.",
+        complexity: "O(N) where N is the number of parameters",
+        summary: "Reads the settings that match the given patterns.",
     }
     {
         name: "config|help", arity: 2, since: "5.0.0", flags: LS,
@@ -129,12 +133,13 @@ pub(super) const CONFIG: &[Command] = subcommands! {
     }
     {
         name: "config|resetstat", arity: 2, since: "2.0.0", flags: ADMIN,
-        summary: "Sets the statistics to zero.",
+        summary: "Zeroes the statistics counters.",
     }
     {
         name: "config|set", arity: -4, since: "2.0.0", flags: ADMIN, tips: CONFIG_TIPS,
         syntax: "parameter value [parameter value ...]",
-        complexity: "O(N) where N is the number of parameters", summary: "Changes settings.",
+        complexity: "O(N) where N is the number of parameters",
+        summary: "Changes settings at run time.",
     }
 };
 
@@ -143,12 +148,12 @@ pub(super) const OBJECT: &[Command] = subcommands! {
     {
         name: "object|encoding", arity: 3, since: "2.2.3", flags: R, keys: INSPECT_SECOND,
         tips: VOLATILE,
-        syntax: "key", summary: "Returns how Redis would keep a key's value.",
+        syntax: "key", summary: "Returns the encoding that Redis would use for a key's value.",
     }
     {
         name: "object|freq", arity: 3, since: "4.0.0", flags: R, keys: INSPECT_SECOND,
         tips: VOLATILE,
-        syntax: "key", summary: "Returns how often a key was used of late, 0 to 3.",
+        syntax: "key", summary: "Returns a key's recent access frequency, from 0 to 3.",
     }
     {
         name: "object|help", arity: 2, since: "6.2.0", flags: LS,
@@ -157,7 +162,7 @@ pub(super) const OBJECT: &[Command] = subcommands! {
     {
         name: "object|idletime", arity: 3, since: "2.2.3", flags: R, keys: INSPECT_SECOND,
         tips: VOLATILE,
-        syntax: "key", summary: "Fails: when a key was last used is not kept.",
+        syntax: "key", summary: "Fails for an existing key, because access times are not tracked.",
     }
     {
         name: "object|refcount", arity: 3, since: "2.2.3", flags: R, keys: INSPECT_SECOND,
@@ -174,7 +179,7 @@ pub(super) const MEMORY: &[Command] = subcommands! {
     }
     {
         name: "memory|usage", arity: -3, since: "4.0.0", flags: R, keys: INSPECT_SECOND,
-        syntax: "key [SAMPLES count]", summary: "Returns the bytes that a key and its value take.",
+        syntax: "key [SAMPLES count]", summary: "Returns the memory used by an entry, in bytes.",
     }
 };
 
@@ -184,7 +189,7 @@ pub(super) const HOTKEYS: &[Command] = subcommands! {
         name: "hotkeys|get", arity: 2, since: "8.6.0", flags: ADMIN, tips: ALL_SHARDS,
         routing: Routing::AllSlots { combine: Combine::Concatenate, empty: NULL },
         complexity: "O(K) where K is the number of keys returned",
-        summary: "Returns the keys that took most since HOTKEYS START, for each node.",
+        summary: "Returns each node's most expensive keys since HOTKEYS START.",
     }
     {
         name: "hotkeys|help", arity: 2, since: "8.6.0", flags: LS,
@@ -194,18 +199,18 @@ pub(super) const HOTKEYS: &[Command] = subcommands! {
     {
         name: "hotkeys|reset", arity: 2, since: "8.6.0", flags: ADMIN, tips: ALL_SHARDS,
         routing: Routing::AllSlots { combine: Combine::AllOk, empty: OK },
-        summary: "Forgets what was measured.",
+        summary: "Discards the tracking results.",
     }
     {
         name: "hotkeys|start", arity: -4, since: "8.6.0", flags: ADMIN, tips: ALL_SHARDS,
         routing: Routing::AllSlots { combine: Combine::AllOk, empty: OK },
         syntax: "METRICS count [CPU] [NET] [COUNT k] [DURATION seconds] [SAMPLE ratio] [SLOTS count slot [slot ...]]",
-        summary: "Begins to measure which keys take most.",
+        summary: "Starts tracking the keys with the most CPU time or network traffic.",
     }
     {
         name: "hotkeys|stop", arity: 2, since: "8.6.0", flags: ADMIN, tips: ALL_SHARDS,
         routing: Routing::AllSlots { combine: Combine::FirstNonNull, empty: NULL },
-        summary: "Ends that, and keeps what was measured.",
+        summary: "Stops tracking and keeps the results.",
     }
 };
 
@@ -213,12 +218,12 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
     Cluster in Cluster:
     {
         name: "cluster|countkeysinslot", arity: 3, since: "3.0.0", flags: LS,
-        syntax: "slot", summary: "Counts the keys of a slot.",
+        syntax: "slot", summary: "Counts the keys in a slot.",
     }
     {
         name: "cluster|getkeysinslot", arity: 4, since: "3.0.0", flags: LS, tips: UNORDERED,
         syntax: "slot count", complexity: "O(N) where N is the number of requested keys",
-        summary: "Returns keys of a slot.",
+        summary: "Lists keys in a slot.",
     }
     {
         name: "cluster|help", arity: 2, since: "5.0.0", flags: LS,
@@ -228,7 +233,7 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         name: "cluster|hot-keys", arity: 3, since: "8.2.0", flags: ADMIN, tips: ALL_SHARDS,
         routing: Routing::AllNodes, traits: Traits::INTERNAL,
         syntax: "count",
-        summary: "Between nodes only: returns the keys that are asked for most, as GET /v1/hotkeys tells them.",
+        summary: "Internal: returns the busiest keys, for GET /v1/hotkeys.",
     }
     {
         name: "cluster|info", arity: 2, since: "3.0.0", flags: LS, tips: VOLATILE,
@@ -239,34 +244,34 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         keys: CHANGE_SECOND,
         traits: Traits::INTERNAL,
         syntax: "key expected",
-        summary: "Between nodes only: deletes an entry that has not changed.",
+        summary: "Internal: deletes an entry if it has not changed.",
     }
     {
         name: "cluster|key-export", arity: 3, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,
         traits: Traits::INTERNAL,
-        syntax: "key", summary: "Between nodes only: returns an entry with its metadata.",
+        syntax: "key", summary: "Internal: returns an entry with its metadata.",
     }
     {
         name: "cluster|key-guard", arity: 4, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,
         traits: Traits::INTERNAL,
         syntax: "key token",
-        summary: "Between nodes only: aborts its transaction if a watched key has changed.",
+        summary: "Internal: aborts its transaction if a watched key has changed.",
     }
     {
         name: "cluster|key-import", arity: 6, since: "8.2.0", flags: ADMIN.and(WM),
         keys: CHANGE_SECOND,
         traits: Traits::INTERNAL,
         syntax: "key expected header value",
-        summary: "Between nodes only: writes an entry with its metadata to a key that has not changed.",
+        summary: "Internal: writes an entry with its metadata if the key has not changed.",
     }
     {
         name: "cluster|key-watch", arity: 3, since: "8.2.0", flags: ADMIN, keys: INSPECT_SECOND,
         traits: Traits::INTERNAL,
-        syntax: "key", summary: "Between nodes only: watches a key for a client of another node.",
+        syntax: "key", summary: "Internal: watches a key for a client of another node.",
     }
     {
         name: "cluster|keyslot", arity: 3, since: "3.0.0", flags: LS,
-        syntax: "key", summary: "Returns the slot of a key.",
+        syntax: "key", summary: "Computes the slot of a key.",
     }
     {
         name: "cluster|links", arity: 2, since: "7.0.0", flags: LS, tips: VOLATILE,
@@ -276,15 +281,15 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         name: "cluster|load-report", arity: 2, since: "8.2.0", flags: ADMIN, tips: ALL_SHARDS,
         routing: Routing::AllNodes, traits: Traits::INTERNAL,
         complexity: O_SLOTS,
-        summary: "Between nodes only: returns what the slots of each node cost, in the nodes' own words to each other.",
+        summary: "Internal: returns each node's per-slot load in the peer encoding.",
     }
     {
         name: "cluster|myid", arity: 2, since: "3.0.0", flags: LS,
-        summary: "Returns the id of the node.",
+        summary: "Returns this node's ID.",
     }
     {
         name: "cluster|myshardid", arity: 2, since: "7.2.0", flags: LS, tips: VOLATILE,
-        summary: "Returns the id of the node: each orders slots of its own.",
+        summary: "Returns this node's ID, because each node appears as its own shard.",
     }
     {
         name: "cluster|nodes", arity: 2, since: "3.0.0", flags: LS, tips: VOLATILE,
@@ -294,12 +299,13 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
         name: "cluster|operations", arity: -2, since: "8.2.0", flags: ADMIN, tips: ALL_SHARDS,
         routing: Routing::AllNodes, traits: Traits::INTERNAL,
         syntax: "[cancelled-id]",
-        summary: "Between nodes only: returns what moves slots or deletes keys, as GET /v1/cluster/operations tells it, after one was cancelled.",
+        summary: "Internal: cancels the given operation, if any, and lists migrations and bulk \
+             deletions, for GET /v1/cluster/operations.",
     }
     {
         name: "cluster|replicas", arity: 3, since: "5.0.0", flags: ADMIN, tips: VOLATILE,
         syntax: "node-id", complexity: O_NODES,
-        summary: "Lists the replicas of a node: none, since each node orders slots of its own.",
+        summary: "Returns an empty list, because every node appears as a primary.",
     }
     {
         name: "cluster|shards", arity: 2, since: "7.0.0", flags: LS, tips: VOLATILE,
@@ -307,21 +313,22 @@ pub(super) const CLUSTER: &[Command] = subcommands! {
     }
     {
         name: "cluster|slaves", arity: 3, since: "3.0.0", flags: ADMIN, tips: VOLATILE,
-        syntax: "node-id", complexity: O_NODES, summary: "The former name of CLUSTER REPLICAS.",
+        syntax: "node-id", complexity: O_NODES, summary: "Old name of CLUSTER REPLICAS.",
     }
     {
         name: "cluster|slot-load", arity: 3, since: "8.2.0", flags: ADMIN, tips: ALL_SHARDS,
         routing: Routing::AllNodes, traits: Traits::INTERNAL,
         syntax: "count", complexity: O_SLOTS,
-        summary: "Between nodes only: returns what the slots of each node cost, as GET /v1/cluster/load tells it.",
+        summary: "Internal: returns each node's per-slot load, for GET /v1/cluster/load.",
     }
     {
         name: "cluster|slot-stats", arity: -4, since: "8.2.0", flags: LS, tips: ALL_SHARDS,
         syntax: "<ORDERBY metric [LIMIT limit] [ASC | DESC] | SLOTSRANGE start-slot end-slot>",
-        complexity: O_SLOTS, summary: "Returns what the slots of the node have and cost.",
+        complexity: O_SLOTS,
+        summary: "Returns the key count, CPU time and network traffic of this node's slots.",
     }
     {
         name: "cluster|slots", arity: 2, since: "3.0.0", flags: LS, tips: VOLATILE,
-        complexity: O_SLOTS, summary: "Lists the slots and their nodes.",
+        complexity: O_SLOTS, summary: "Lists the slot ranges and their primaries.",
     }
 };
