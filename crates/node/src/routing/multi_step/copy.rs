@@ -114,8 +114,7 @@ impl Copying {
 
     fn read(&mut self) -> Next {
         if self.attempts == ATTEMPTS_MAX {
-            let text = "TRYAGAIN the destination key keeps being modified concurrently; nothing was \
-                 written, try again";
+            let text = "TRYAGAIN the destination key keeps changing and nothing was written";
             return Next::Reply(error(text));
         }
         self.attempts += 1;

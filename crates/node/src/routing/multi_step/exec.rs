@@ -72,8 +72,8 @@ pub(super) fn begin(
         shares[place].watched.push(watched);
         if written.contains(&*watched.key) && *deciding.get_or_insert(place) != place {
             return Err(Failure::text(
-                "ERR keys that a transaction both watches and writes must be on one node: give them one hash tag, as in \
-                 {user1}:a and {user1}:b",
+                "ERR keys that a transaction both watches and writes must be on one node: use a \
+                 hash tag, as in {user1}:a and {user1}:b",
             ));
         }
     }
@@ -83,7 +83,7 @@ pub(super) fn begin(
         let (parts, how) = split((id, args), home, placement)?;
         commands.push((how, parts.len()));
         for (route, bytes) in parts {
-            let Route::Slot(slot) = route else { unreachable!("a command with keys is routed by slot") };
+            let Route::Slot(slot) = route else { unreachable!("keyed commands go to a slot") };
             let place = place_of(slot, &mut shares, placement);
             shares[place].commands.extend(bytes);
             shares[place].is_write |= id.command().is_write();
