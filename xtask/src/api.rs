@@ -34,7 +34,8 @@ pub(crate) fn text(root: &Path) -> anyhow::Result<String> {
     let all = read("all.html")?;
     // The phrase also appears in the page title, before the navigation links, so split at its last
     // occurrence.
-    let list = all.rsplit_once("List of all items").context("rustdoc's all.html has no item list")?.1;
+    let list =
+        all.rsplit_once("List of all items").context("rustdoc's all.html has no item list")?.1;
     let mut items: Vec<(String, &str)> = between(list, "<li><a href=\"", "\">")
         .map(|page| (page.trim_end_matches(".html").replace('/', "::"), page))
         .collect();

@@ -113,7 +113,8 @@ impl Limited {
         for (pid, part) in cluster.pids().into_iter().zip(parts) {
             let name = format!("/sys/fs/cgroup/cpu/ringhold-{pid}");
             let group = PathBuf::from(name);
-            std::fs::create_dir_all(&group).context("cannot create a cgroup: this benchmark needs cgroups v1 and root")?;
+            std::fs::create_dir_all(&group)
+                .context("cannot create a cgroup: this benchmark needs cgroups v1 and root")?;
             limited.groups.push(group.clone());
             // Use the smallest possible quota, 1 ms, and vary the period.
             std::fs::write(group.join("cpu.cfs_period_us"), (1_000_000 / part).to_string())?;
@@ -204,7 +205,10 @@ impl<'c> Clients<'c> {
             map["nodes"].as_array().into_iter().flatten().map(|it| &it["id"]).collect();
         for run in map["slots"].as_array().context("the cluster map has no slots")? {
             let bound = |name: &str| usize::try_from(run[name].as_u64().unwrap_or(0));
-            let node = ids.iter().position(|id| **id == run["primary"]).context("a slot's primary is not in the cluster map")?;
+            let node = ids
+                .iter()
+                .position(|id| **id == run["primary"])
+                .context("a slot's primary is not in the cluster map")?;
             self.primaries[bound("first")?..=bound("last")?].fill(node);
         }
         self.idx = idx;

@@ -132,17 +132,29 @@ fn theirs(timeout: u32, signal: Signal) -> anyhow::Result<Vec<f64>> {
         };
         (servers[..PRIMARIES].iter().all(is_copied) && servers.iter().all(knows)).then_some(())
     };
-    Clock::start().wait_for(RECOVERY_MAX, is_whole).context("timed out waiting for Redis Cluster to form")?;
+    Clock::start()
+        .wait_for(RECOVERY_MAX, is_whole)
+        .context("timed out waiting for Redis Cluster to form")?;
     let mut waits = Vec::new();
     for victim in 0..PRIMARIES {
         let nodes = ask(servers[victim].port, ["cluster", "nodes"])?;
         // Each line is `<id> <address> <flags> <primary id> … <first slot range>`.
         let rows: Vec<Vec<&str>> = nodes.lines().map(|line| line.split(' ').collect()).collect();
-        let own =
-            rows.iter().find(|row| row[2].starts_with("myself")).context("CLUSTER NODES does not list the node itself")?;
-        let replica = rows.iter().find(|row| row[3] == own[0]).context("the primary has no replica")?;
-        let port = replica[1].split([':', '@']).nth(1).context("the replica's address has no port")?.parse()?;
-        let slots = own.get(8).and_then(|slots| slots.split_once('-')).context("the primary has no slot range")?;
+        let own = rows
+            .iter()
+            .find(|row| row[2].starts_with("myself"))
+            .context("CLUSTER NODES does not list the node itself")?;
+        let replica =
+            rows.iter().find(|row| row[3] == own[0]).context("the primary has no replica")?;
+        let port = replica[1]
+            .split([':', '@'])
+            .nth(1)
+            .context("the replica's address has no port")?
+            .parse()?;
+        let slots = own
+            .get(8)
+            .and_then(|slots| slots.split_once('-'))
+            .context("the primary has no slot range")?;
         let slots = slots.0.parse::<u16>()?..=slots.1.parse::<u16>()?;
         let is_its = |key: &String| slots.contains(&Slot::of_key(key.as_bytes()).number());
         let key = (0..1000).map(|number| format!("key:{number}")).find(is_its);

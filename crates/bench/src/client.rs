@@ -37,7 +37,8 @@ pub(crate) struct Client {
 impl Client {
     /// Connects to `port` on localhost.
     pub(crate) fn open(port: u16, protocol: Protocol) -> anyhow::Result<Self> {
-        let stream = TcpStream::connect(("127.0.0.1", port)).context("cannot connect to the server")?;
+        let stream =
+            TcpStream::connect(("127.0.0.1", port)).context("cannot connect to the server")?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(SILENCE_MAX))?;
         stream.set_write_timeout(Some(SILENCE_MAX))?;
@@ -136,7 +137,10 @@ impl Client {
         let start = self.from + start;
         let value = start..start + value_len;
         self.from = value.end + end.len();
-        ensure!(&self.input[value.end..self.from] == end, "a value does not end at its announced length");
+        ensure!(
+            &self.input[value.end..self.from] == end,
+            "a value does not end at its announced length"
+        );
         Ok(Some(&self.input[value]))
     }
 

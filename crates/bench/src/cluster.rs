@@ -134,7 +134,9 @@ fn times_of_maps(tool: &str, nodes: usize) -> anyhow::Result<Vec<f64>> {
                 let map = cluster.ask(node, "GET /v1/cluster?slots=false", "").ok()?;
                 (map["index"].as_u64() > Some(idx)).then_some(())
             };
-            clock.wait_for(Duration::from_secs(5), knows).context("timed out waiting for a node to receive the new map")?;
+            clock
+                .wait_for(Duration::from_secs(5), knows)
+                .context("timed out waiting for a node to receive the new map")?;
         }
         times.push((clock.now() - begin).as_secs_f64() * 1e3);
     }

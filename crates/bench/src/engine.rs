@@ -52,12 +52,16 @@ impl Plan {
                 ["--rounds", number] => plan.rounds = number.parse().context("--rounds")?,
                 ["--part", name] => {
                     let known = PARTS.into_iter().find(|part| *part == name);
-                    plan.part = Some(known.with_context(|| format!("--part must be one of {PARTS:?}"))?);
+                    plan.part =
+                        Some(known.with_context(|| format!("--part must be one of {PARTS:?}"))?);
                 }
                 _ => bail!("usage: bench engine [--operations N] [--rounds N] [--part NAME]"),
             }
         }
-        ensure!(plan.rounds > 0 && plan.operations > 0, "--rounds and --operations must be at least 1");
+        ensure!(
+            plan.rounds > 0 && plan.operations > 0,
+            "--rounds and --operations must be at least 1"
+        );
         Ok(plan)
     }
 }

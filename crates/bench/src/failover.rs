@@ -75,11 +75,17 @@ impl<'a> Plan<'a> {
                  failover"
             }
             "vanish" => "has its network link taken down",
-            "cut" => "is partitioned from the other nodes in both directions, while clients reach \
-                 every node",
-            "deaf" => "receives nothing from the other nodes but can still send, while clients reach \
-                 every node",
-            "mute" => "cannot send to the other nodes but still receives, while clients reach every node",
+            "cut" => {
+                "is partitioned from the other nodes in both directions, while clients reach \
+                 every node"
+            }
+            "deaf" => {
+                "receives nothing from the other nodes but can still send, while clients reach \
+                 every node"
+            }
+            "mute" => {
+                "cannot send to the other nodes but still receives, while clients reach every node"
+            }
             _ => "loses its link to the next node in both directions, while all other links work",
         }
     }

@@ -160,7 +160,9 @@ fn load(tool: &str, server: &Server, plan: Plan, further: &[&str]) -> anyhow::Re
     let text = String::from_utf8_lossy(&output.stderr).into_owned();
     ensure!(output.status.success(), "the load generator failed: {text}");
     let report: Value = serde_json::from_slice(&output.stdout)?;
-    let figure = |group: &str, name: &str| report[group][name].as_f64().context("the load report is missing a figure");
+    let figure = |group: &str, name: &str| {
+        report[group][name].as_f64().context("the load report is missing a figure")
+    };
     let (p50, p99) = (figure("latency_us", "p50")?, figure("latency_us", "p99")?);
     Ok(Load { p50, p99, cpu: figure("server_cpu_us", "total")? })
 }

@@ -116,9 +116,12 @@ fn cost(tool: &str, runtime: &Runtime, plan: Plan, (text, all): Record<'_>) -> a
                 .args(["--keys", &KEYS.to_string(), "--read-share", share, "--warmup", "100ms"])
                 .args(["--duration", &format!("{SECS}s"), "--quiet", "--json"])
                 .output()?;
-            let told: Value = serde_json::from_slice(&output.stdout).context("cannot parse the load report")?;
+            let told: Value =
+                serde_json::from_slice(&output.stdout).context("cannot parse the load report")?;
             let rate = told["throughput"].as_f64().context("the load report has no throughput")?;
-            let theirs = told["own_cores"].as_f64().context("the load report has no own_cores")? * 1e6 / rate;
+            let theirs = told["own_cores"].as_f64().context("the load report has no own_cores")?
+                * 1e6
+                / rate;
             let (our_rate, ours) = runtime.block_on(load(&client, &value, name == "GET"))?;
             rows[0].push(ours);
             rows[1].push(theirs);
@@ -237,7 +240,10 @@ async fn nanos(
     }
     let (before, mut prng) = (thread_time(), Prng::new(1));
     for _ in 0..count {
-        ensure!(call(&names[below(&mut prng, names.len())]).await?, "a key is missing or a write failed");
+        ensure!(
+            call(&names[below(&mut prng, names.len())]).await?,
+            "a key is missing or a write failed"
+        );
     }
     Ok((thread_time() - before).as_secs_f64() * 1e9 / f64::from(count))
 }
@@ -330,9 +336,7 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::
          without a value | target |\n|---|--:|--:|--:|--:|--:|---|",
         MAKING.as_millis()
     )?;
-    for (name, rounds, most) in
-        [("no fault", plan.fills, 1), ("primary killed", plan.kills, 2)]
-    {
+    for (name, rounds, most) in [("no fault", plan.fills, 1), ("primary killed", plan.kills, 2)] {
         let (mut counts, mut without) = ([0; 3], 0);
         for round in 0..rounds {
             let key = format!("{most}:{round}");
@@ -362,8 +366,10 @@ fn fills(cluster: &mut Cluster, plan: Plan, (text, all): Record<'_>) -> anyhow::
             verdict(is_met)
         )?;
         all[name] = json!({ "counts": counts, "without": without });
-        say(&format!("{name}: {once} loaded once, {twice} twice, {more} more often, {without} callers \
-             without a value"))?;
+        say(&format!(
+            "{name}: {once} loaded once, {twice} twice, {more} more often, {without} callers \
+             without a value"
+        ))?;
     }
     writeln!(text)?;
     Ok(())

@@ -244,7 +244,10 @@ fn table(plan: Plan, rows: &[Row]) -> anyhow::Result<String> {
     let lens = match plan.lens {
         Lens::Same => "the same length".to_owned(),
         Lens::Other => {
-            format!("{} to {} B, none of which can reuse its predecessor's allocation", LENS.0, LENS.1)
+            format!(
+                "{} to {} B, none of which can reuse its predecessor's allocation",
+                LENS.0, LENS.1
+            )
         }
     };
     let mut text = format!(

@@ -69,7 +69,10 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
         let copies: Option<Vec<u64>> = outcomes.iter().map(|it| it.copies).collect();
         let moved = copies.map_or_else(String::new, |copies| {
             let least = COPIES_MIN * copies.len() as u64;
-            #[expect(clippy::cast_precision_loss, reason = "the ratio is printed with two decimals")]
+            #[expect(
+                clippy::cast_precision_loss,
+                reason = "the ratio is printed with two decimals"
+            )]
             let ratio = copies.iter().sum::<u64>() as f64 / least as f64;
             format!("{ratio:.2} {}", verdict(ratio <= MOVED_MAX))
         });

@@ -208,10 +208,11 @@ fn start(program: &str, flags: &str, port: u16, protocol: &'static str) -> anyho
 }
 
 fn record(root: &Path, rows: &[Value]) -> anyhow::Result<()> {
-    let mut text = "*CPU* is the peer's CPU time per request divided by Ringhold's. *throughput* is \
+    let mut text =
+        "*CPU* is the peer's CPU time per request divided by Ringhold's. *throughput* is \
          Ringhold's requests per second divided by the peer's. Both are medians.\n\n| case | CPU \
          | range | required | goal | throughput |\n|---|--:|--:|--:|--:|--:|\n"
-        .to_owned();
+            .to_owned();
     let mut latencies = String::new();
     for row in rows {
         let number = |name: &str| row[name].as_f64().unwrap_or(f64::NAN);

@@ -70,12 +70,13 @@ struct Figures {
 
 /// Runs the benchmark and writes the report.
 pub(crate) fn run(root: &Path, plan: Plan) -> anyhow::Result<()> {
-    let mut text = "Equal nodes and 16384 slots with one replica each. *max / mean* is the slot count of the \
+    let mut text =
+        "Equal nodes and 16384 slots with one replica each. *max / mean* is the slot count of the \
          fullest node divided by the mean. *join* and *leave* are the slots that move when one \
          node joins or leaves, divided by that node's share, which is the minimum. *lookup* is \
          the CPU time to map a slot number to its node.\n\n| nodes | hash | max / mean | join | \
          leave | lookup, ns |\n|--:|---|--:|--:|--:|--:|\n"
-        .to_owned();
+            .to_owned();
     let mut figures = Vec::new();
     for nodes in NODES {
         let rows = [
@@ -229,11 +230,12 @@ fn plans(rounds: usize) -> anyhow::Result<(String, Value)> {
 /// Measures the slot map that Redis Cluster clients fetch and store: the number of slot ranges and
 /// the size of the `CLUSTER SLOTS` reply.
 fn ranges() -> anyhow::Result<(String, Value)> {
-    let mut text = "\nNumber of slot ranges with a single primary, and size of the `CLUSTER SLOTS` reply, \
+    let mut text =
+        "\nNumber of slot ranges with a single primary, and size of the `CLUSTER SLOTS` reply, \
          with two replicas. The cluster is placed at once, grown node by node, and then has a \
          node replaced 20 times.\n\n| nodes | at once | bytes | grown | bytes | after 20 \
          replacements | bytes |\n|--:|--:|--:|--:|--:|--:|--:|\n"
-        .to_owned();
+            .to_owned();
     let mut figures = Vec::new();
     for nodes in [3, 6, 30] {
         let names = names(nodes + 20);

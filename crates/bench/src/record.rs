@@ -37,7 +37,8 @@ pub(crate) fn earlier(root: &Path, topic: &str) -> anyhow::Result<Option<Value>>
     let date = text_of("date", &["+%F"])?;
     let path = root.join("target/bench").join(format!("{date}-{topic}.json"));
     let Ok(text) = std::fs::read_to_string(path) else { return Ok(None) };
-    let mut record: Value = serde_json::from_str(&text).context("cannot parse the earlier report as JSON")?;
+    let mut record: Value =
+        serde_json::from_str(&text).context("cannot parse the earlier report as JSON")?;
     let is_ours = record["commit"] == text_of("git", &["rev-parse", "HEAD"])?;
     Ok(is_ours.then(|| record["figures"].take()))
 }

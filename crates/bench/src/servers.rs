@@ -178,8 +178,14 @@ impl Server {
     pub(crate) fn status_kib(&self, field: &str) -> anyhow::Result<u64> {
         let text = std::fs::read_to_string(format!("/proc/{}/status", self.pid()))?;
         let mut lines = text.lines().filter_map(|line| line.split_once(':'));
-        let (_, value) = lines.find(|(name, _)| *name == field).context("field not found in /proc/PID/status")?;
-        value.trim().trim_end_matches(" kB").parse().context("cannot parse a /proc/PID/status field as KiB")
+        let (_, value) = lines
+            .find(|(name, _)| *name == field)
+            .context("field not found in /proc/PID/status")?;
+        value
+            .trim()
+            .trim_end_matches(" kB")
+            .parse()
+            .context("cannot parse a /proc/PID/status field as KiB")
     }
 
     /// Returns the resident memory in bytes once it changes by at most 0.1 % in a second, or after

@@ -57,7 +57,10 @@ pub(crate) fn run(root: &Path, rounds: usize) -> anyhow::Result<()> {
                 let before = server.cpu_nanos()?;
                 let (rate, ours) = runtime.block_on(load(client, &value, is_read))?;
                 let used = server.cpu_nanos()? - before;
-                #[expect(clippy::cast_precision_loss, reason = "a few seconds in nanoseconds fit in an f64")]
+                #[expect(
+                    clippy::cast_precision_loss,
+                    reason = "a few seconds in nanoseconds fit in an f64"
+                )]
                 let theirs = used as f64 / 1000.0 / (rate * SECS as f64);
                 costs.push([ours, theirs, rate]);
             }

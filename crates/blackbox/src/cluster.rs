@@ -123,8 +123,11 @@ impl Cluster {
         };
         let any = SocketAddr::from((peer.ip(), 0)).to_string();
         let secret = self.folder.join("secret");
-        let memory =
-            self.memory.get(number).or_else(|| self.memory.last()).context("no memory size given")?;
+        let memory = self
+            .memory
+            .get(number)
+            .or_else(|| self.memory.last())
+            .context("no memory size given")?;
         command
             .args(["serve", "--node", &format!("n{number}"), "--peer", &peer.to_string()])
             .args(["--http", &doors.http.to_string(), "--resp", &doors.resp.to_string()])
@@ -198,7 +201,8 @@ impl Cluster {
         let started = self.clock.wait_for(HEAL_MAX, || {
             self.launch(number, peer, doors, &[]).map_err(|error| last = Some(error)).ok()
         });
-        self.nodes[number] = started.ok_or_else(|| last.unwrap_or_else(|| anyhow!("restart was never attempted")))?;
+        self.nodes[number] = started
+            .ok_or_else(|| last.unwrap_or_else(|| anyhow!("restart was never attempted")))?;
         Ok(())
     }
 
@@ -301,7 +305,9 @@ impl Cluster {
     ///
     /// Fails if the node does not respond.
     pub fn map_idx(&self) -> anyhow::Result<u64> {
-        self.get(0, "/v1/cluster?slots=false")?["index"].as_u64().context("response has no map index")
+        self.get(0, "/v1/cluster?slots=false")?["index"]
+            .as_u64()
+            .context("response has no map index")
     }
 
     /// Returns the number of slots in all events of kind `what` since map index `idx`.

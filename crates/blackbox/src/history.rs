@@ -111,14 +111,19 @@ impl Register {
         lasting.sort_unstable_by_key(|zone| zone.end);
         for pair in lasting.windows(2) {
             if pair[1].end < pair[0].start {
-                return Err(self.anomaly("the key held two values at the same time", [pair[0], pair[1]]));
+                return Err(
+                    self.anomaly("the key held two values at the same time", [pair[0], pair[1]])
+                );
             }
         }
         for zone in brief {
             let next = lasting.partition_point(|other| other.end < zone.start);
             let around = next.checked_sub(1).map(|idx| lasting[idx]);
             if let Some(other) = around.filter(|other| zone.end < other.start) {
-                return Err(self.anomaly("a value was observed while the key held another value", [other, zone]));
+                return Err(self.anomaly(
+                    "a value was observed while the key held another value",
+                    [other, zone],
+                ));
             }
         }
         Ok(())

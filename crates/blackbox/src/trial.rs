@@ -163,7 +163,9 @@ impl Trial {
                     let end = Some(self.clock.now());
                     reads.push((key, Operation { kind: Kind::Read, value, start, end }));
                 }
-                Ok(Answer::Strange(answer)) => bail!("unexpected reply to a read of {}: {answer}", name_of(key)),
+                Ok(Answer::Strange(answer)) => {
+                    bail!("unexpected reply to a read of {}: {answer}", name_of(key))
+                }
                 Ok(Answer::NotDone | Answer::InDoubt) | Err(_) => {}
             }
         }

@@ -148,9 +148,11 @@ fn setting(text: &str) -> Result<(String, Value), String> {
         "cpu" | "bytes" | "operations" => value.parse::<u8>().ok().map(Value::from),
         "bytes_per_s" => value.parse().ok().map(|ByteCount(bytes)| bytes.into()),
         _ => {
-            return Err("unknown setting: expected threshold, goal, hold_s, settle_s, cooldown_s, copies, \
+            return Err(
+                "unknown setting: expected threshold, goal, hold_s, settle_s, cooldown_s, copies, \
                  bytes_per_s, busy, cpu, bytes, operations, spread_from or loan_ms"
-                .to_owned());
+                    .to_owned(),
+            );
         }
     };
     value.map(|value| (name.to_owned(), value)).ok_or_else(|| format!("invalid value in {text}"))

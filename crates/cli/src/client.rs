@@ -297,7 +297,10 @@ fn receive_body(
 ) -> anyhow::Result<(Vec<u8>, bool)> {
     let (mut decoder, mut body) = (Body::new(framing), Vec::new());
     if let Framing::Length(len) = framing {
-        ensure!(len <= BODY_LEN_MAX, "response body of {len} bytes exceeds the limit of {BODY_LEN_MAX}");
+        ensure!(
+            len <= BODY_LEN_MAX,
+            "response body of {len} bytes exceeds the limit of {BODY_LEN_MAX}"
+        );
         body.reserve_exact(len);
     }
     loop {

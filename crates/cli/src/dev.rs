@@ -110,7 +110,10 @@ fn ports(args: &DevArgs) -> anyhow::Result<Vec<Ports>> {
         return Ok(ports.as_chunks().0.to_vec());
     }
     let last = u32::from(args.port_base) + u32::from((args.nodes - 1) * STRIDE + OFFSETS[3]);
-    ensure!(u16::try_from(last).is_ok(), "--port-base is too high: the last node would need port {last}");
+    ensure!(
+        u16::try_from(last).is_ok(),
+        "--port-base is too high: the last node would need port {last}"
+    );
     let first = |idx: u16| args.port_base + idx * STRIDE;
     Ok((0..args.nodes).map(|idx| OFFSETS.map(|offset| first(idx) + offset)).collect())
 }
@@ -190,7 +193,10 @@ impl Dev {
 
     fn announce(&self) {
         let each = ByteSize(self.memory);
-        say(&format!("started a {}-node cluster with {each} of memory for entries per node", self.nodes.len()));
+        say(&format!(
+            "started a {}-node cluster with {each} of memory for entries per node",
+            self.nodes.len()
+        ));
         for Node { name, ports: [resp, http, ..], process } in &self.nodes {
             say(&format!(
                 "  {name:<4} HTTP 127.0.0.1:{http:<6} RESP 127.0.0.1:{resp:<6} pid {}",

@@ -36,7 +36,8 @@ pub(crate) fn run(args: &HotKeysArgs) -> anyhow::Result<Exit> {
     loop {
         match client.send(Effect::Read, "GET", &path, &[], &[])? {
             Ok(answer) => {
-                let keys: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
+                let keys: Value =
+                    serde_json::from_slice(&answer.body).context("invalid JSON response")?;
                 let keys = &keys[if args.bytes { "bytes" } else { "requests" }];
                 let text =
                     if args.client.json { format!("{keys}\n") } else { table(keys, args.bytes) };

@@ -21,7 +21,9 @@ impl Key {
         let bytes = word.into_encoded_bytes();
         let Some(text) = bytes.strip_prefix(MARK.as_bytes()) else { return Ok(Self(bytes)) };
         STANDARD.decode(text).map(Self).map_err(|error| {
-            format!("invalid base64 after `{MARK}` ({error}): use the form that `ringhold keys` prints")
+            format!(
+                "invalid base64 after `{MARK}` ({error}): use the form that `ringhold keys` prints"
+            )
         })
     }
 }

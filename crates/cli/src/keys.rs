@@ -158,7 +158,10 @@ pub(crate) fn set(args: &SetArgs) -> anyhow::Result<Exit> {
         }
         (None, None) => {
             let mut value = Vec::new();
-            std::io::stdin().lock().read_to_end(&mut value).context("cannot read standard input")?;
+            std::io::stdin()
+                .lock()
+                .read_to_end(&mut value)
+                .context("cannot read standard input")?;
             value
         }
     };

@@ -109,8 +109,11 @@ fn size(value: &Value) -> String {
 
 /// Formats a namespace as one line.
 fn line(row: &Value) -> String {
-    let eviction =
-        if row["eviction"].as_bool().unwrap_or(true) { "evicts" } else { "rejects writes when full" };
+    let eviction = if row["eviction"].as_bool().unwrap_or(true) {
+        "evicts"
+    } else {
+        "rejects writes when full"
+    };
     format!(
         "{:<24} quota {:<14} ttl {:<14} {:<8} {eviction}\n",
         word(&row["name"], ""),

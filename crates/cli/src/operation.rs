@@ -27,7 +27,8 @@ pub(crate) fn change(
         Ok(answer) => answer,
         Err(exit) => return Ok(exit),
     };
-    let mut operation: Value = serde_json::from_slice(&answer.body).context("invalid JSON response")?;
+    let mut operation: Value =
+        serde_json::from_slice(&answer.body).context("invalid JSON response")?;
     let path = format!("/v1/cluster/operations/{}", operation["id"].as_str().unwrap_or_default());
     // Print warnings before waiting, so that the operator can still cancel.
     let warnings = operation["warnings"].as_array().into_iter().flatten();

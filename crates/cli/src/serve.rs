@@ -192,7 +192,10 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
                  all entries and rejoining",
             ),
             MembershipEnd::CalledBack { peers } => {
-                say(&format!("this node was recalled by the cluster of {}: rejoining it", peers.join(", ")));
+                say(&format!(
+                    "this node was recalled by the cluster of {}: rejoining it",
+                    peers.join(", ")
+                ));
                 settings.join.clone_from(peers);
             }
             MembershipEnd::Removed
@@ -204,10 +207,8 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<Exit> {
         node = start_anew(node, &mut settings)?;
         is_starting.store(false, Ordering::Relaxed);
     }
-    say(
-        "stopping: handing over slots and finishing requests in flight; send a second signal to \
-         stop immediately",
-    );
+    say("stopping: handing over slots and finishing requests in flight; send a second signal to \
+         stop immediately");
     let deadline = std::thread::Builder::new()
         .name("drain".to_owned())
         .spawn(move || leave(node, settings.drain_timeout))?;
@@ -483,7 +484,9 @@ fn announce(node: &Node, settings: &Settings) {
     let others = node.cluster().nodes.len().saturating_sub(1);
     if others > 0 {
         let plural = if others == 1 { "" } else { "s" };
-        say(&format!("  joined a cluster with {others} other node{plural}; see `ringhold node list`"));
+        say(&format!(
+            "  joined a cluster with {others} other node{plural}; see `ringhold node list`"
+        ));
     }
     if let Some(ListenAddress::Tcp(address)) = node.http().first() {
         say(&format!("try: curl -X PUT --data hello http://{address}/v1/keys/greeting"));

@@ -77,10 +77,7 @@ pub(crate) fn status(args: &StatusArgs) -> anyhow::Result<Exit> {
         ("uptime", format!("{} s", number(&node["uptime_s"]))),
         ("connections", number(&node["connections"]).to_string()),
         ("entries", number(&node["entries"]).to_string()),
-        (
-            "memory",
-            format!("{} of {}", size(&memory["used_bytes"]), size(&memory["limit_bytes"])),
-        ),
+        ("memory", format!("{} of {}", size(&memory["used_bytes"]), size(&memory["limit_bytes"]))),
     ] {
         writeln!(out, "{name:<12}{text}").context(crate::STDOUT)?;
     }

@@ -51,7 +51,9 @@ impl fmt::Display for Malformed {
             Self::Unknown { what, tag } => write!(f, "unknown {what} tag {tag}"),
             Self::OutOfRange { what } => write!(f, "{what} out of range"),
             Self::NotText => f.write_str("string is not valid UTF-8"),
-            Self::Trailing { len } => write!(f, "{len} trailing bytes after the end of the message"),
+            Self::Trailing { len } => {
+                write!(f, "{len} trailing bytes after the end of the message")
+            }
         }
     }
 }

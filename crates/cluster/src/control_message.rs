@@ -19,9 +19,7 @@ use crate::replication::Want;
 #[derive(Clone, Debug, PartialEq)]
 pub enum Control {
     /// A peer heartbeat or its reply.
-    Beat {
-        beat: Beat,
-    },
+    Beat { beat: Beat },
     /// A heartbeat to the metadata leader.
     MetaBeat {
         /// Heartbeat number, echoed in the reply.
@@ -55,13 +53,9 @@ pub enum Control {
         have: MapIdx,
     },
     /// Consecutive committed log entries.
-    MapEntries {
-        entries: Vec<Committed>,
-    },
+    MapEntries { entries: Vec<Committed> },
     /// A full snapshot of the map.
-    MapWhole {
-        map: Arc<Map>,
-    },
+    MapWhole { map: Arc<Map> },
     /// Asks the leader to propose a command.
     Propose {
         command: Command,
@@ -76,13 +70,9 @@ pub enum Control {
         batch: Batch,
     },
     /// A Raft message of the metadata log.
-    Raft {
-        message: Box<MetaMessage>,
-    },
+    Raft { message: Box<MetaMessage> },
     /// A load report to the metadata leader.
-    Load {
-        report: Box<LoadReport>,
-    },
+    Load { report: Box<LoadReport> },
     /// Rejects a registration because another live process has the same name.
     NameTaken,
     /// Reply to a map request from a node that is also starting and has no map yet.

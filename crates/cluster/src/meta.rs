@@ -410,7 +410,10 @@ impl MetaLog {
     }
 
     fn assert_idle(&self) {
-        assert!(self.pending.is_none(), "the log must not be stepped while records are being written");
+        assert!(
+            self.pending.is_none(),
+            "the log must not be stepped while records are being written"
+        );
     }
 
     /// Marks snapshots that have been unacknowledged for too long as failed, so that they are
@@ -455,6 +458,10 @@ impl MetaLog {
             self.membership().is_unknown() || self.membership().is_coherent(),
             "the membership must be valid"
         );
-        assert_eq!(self.map().idx.0 == 0, self.membership().is_unknown(), "the membership is known if and only if there is a map");
+        assert_eq!(
+            self.map().idx.0 == 0,
+            self.membership().is_unknown(),
+            "the membership is known if and only if there is a map"
+        );
     }
 }

@@ -719,16 +719,28 @@ impl Replicas {
         let mut tails = Tails::default();
         for slot in Slot::all().filter(|&slot| self.has(slot)) {
             let replica = self.replica(slot);
-            assert!(replica.tail.base().seq <= replica.commit, "the log starts at or before the commit");
-            assert!(replica.commit <= replica.tail.last().seq, "the commit does not exceed the log");
+            assert!(
+                replica.tail.base().seq <= replica.commit,
+                "the log starts at or before the commit"
+            );
+            assert!(
+                replica.commit <= replica.tail.last().seq,
+                "the commit does not exceed the log"
+            );
             let is_primary = matches!(replica.role, Role::Primary(_));
             assert_eq!(replica.primary.is_some(), is_primary, "only a primary has primary state");
             let is_noted = replica.primary.iter().all(|it| it.is_changing || !it.has_change());
             assert!(is_noted, "`is_changing` is set while a membership change is pending");
             let required = self.requires_by_map(slot);
             assert!(self.requires(slot).eq(required), "the cached required set matches the map");
-            assert!(is_primary || !replica.tail.has_waiting(), "only a primary has waiting replies");
-            assert!(replica.tail.is_in_order(replica.commit), "replies are released in gate order, at most once");
+            assert!(
+                is_primary || !replica.tail.has_waiting(),
+                "only a primary has waiting replies"
+            );
+            assert!(
+                replica.tail.is_in_order(replica.commit),
+                "replies are released in gate order, at most once"
+            );
             let Tails { all, own } = self.tail_of(slot);
             tails = Tails { all: tails.all + all, own: tails.own + own };
         }

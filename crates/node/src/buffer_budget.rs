@@ -151,7 +151,10 @@ mod tests {
         let held = BufferBudget::default();
         held.change(0, FREE_LEN_MAX);
         assert_eq!(held.bytes(), 0);
-        assert!(held.has_room(2 * HELD_LEN_MAX, 0), "a single reply always fits into an unused budget");
+        assert!(
+            held.has_room(2 * HELD_LEN_MAX, 0),
+            "a single reply always fits into an unused budget"
+        );
         assert!(!held.has_room(2 * HELD_LEN_MAX, 1));
         held.change(0, FREE_LEN_MAX + HELD_LEN_MAX - 100_000);
         assert!(!held.is_full() && held.has_room(100_000, 0) && !held.has_room(100_000, 1));

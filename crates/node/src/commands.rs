@@ -352,9 +352,8 @@ pub fn too_slow(out: &mut Output) {
 
 /// Appends the error reply for a command that timed out while the buffer budget was exhausted.
 pub fn crowded(out: &mut Output) {
-    Encoder::new(&mut out.bytes, Protocol::Two).error(
-        "TRYAGAIN too many bytes in flight for all clients (--max-in-flight), retry",
-    );
+    Encoder::new(&mut out.bytes, Protocol::Two)
+        .error("TRYAGAIN too many bytes in flight for all clients (--max-in-flight), retry");
 }
 
 impl<'a, 'c, C: ShardLocks> Call<'a, 'c, C> {

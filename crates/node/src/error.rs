@@ -29,7 +29,8 @@ impl Failure {
     pub const OUT_OF_MEMORY: Self =
         Self::text("OOM command not allowed when used memory > 'maxmemory'.");
     /// Memory is temporarily full. A retry may succeed.
-    pub const TRY_AGAIN: Self = Self::text("TRYAGAIN there is no room yet: out of memory while eviction catches up, retry");
+    pub const TRY_AGAIN: Self =
+        Self::text("TRYAGAIN there is no room yet: out of memory while eviction catches up, retry");
 
     /// A connection would exceed the limit on watched keys.
     pub(crate) const TOO_MANY_WATCHED: Self = Self::text("ERR too many watched keys (16384)");
@@ -85,9 +86,9 @@ impl From<UpdateError> for Failure {
         match error {
             UpdateError::Full { retry: true } | UpdateError::NeedRoom { .. } => Self::TRY_AGAIN,
             UpdateError::Full { retry: false } => Self::OUT_OF_MEMORY,
-            UpdateError::TooManySpaces { max } => {
-                Self::owned(format!("ERR there are already {max} namespaces with entries, which is the limit"))
-            }
+            UpdateError::TooManySpaces { max } => Self::owned(format!(
+                "ERR there are already {max} namespaces with entries, which is the limit"
+            )),
             UpdateError::TooLarge { len, max } => Self::owned(format!(
                 "ERR value of {len} bytes exceeds the limit of {max} bytes (--max-value)"
             )),

@@ -336,7 +336,10 @@ mod tests {
             let bytes = frame.to_bytes();
             assert_eq!(Frame::from_bytes(&bytes), Ok(frame));
             for len in 0..bytes.len() {
-                assert!(Frame::from_bytes(&bytes[..len]).is_err(), "a frame truncated to {len} bytes must be rejected");
+                assert!(
+                    Frame::from_bytes(&bytes[..len]).is_err(),
+                    "a frame truncated to {len} bytes must be rejected"
+                );
             }
         }
     }
@@ -358,7 +361,11 @@ mod tests {
         let answer =
             Frame::Answer { ticket: ticket(1, 2, 5), map: MapIdx(0), outcome: Outcome::Done(b"") };
         assert_eq!(worker_for(from, &answer.to_bytes(), 2), Some(1));
-        assert_eq!(worker_for(from, &answer.to_bytes(), 1), Some(1), "the reply is for the control plane");
+        assert_eq!(
+            worker_for(from, &answer.to_bytes(), 1),
+            Some(1),
+            "the reply is for the control plane"
+        );
         assert_eq!(worker_for(from, &answer.to_bytes(), 0), None, "no such worker exists");
         for (worker, connection, number) in
             [(0, 0, 0), (1023, GUEST_FIRST * 2 - 1, u32::MAX), (7, 5, 3)]

@@ -240,7 +240,9 @@ fn greeting_of(other: Member, lane: u8, map: &Map) -> Vec<u8> {
             peers.send_control(now, what, map, &mut out);
         }
     }
-    let Some(PeerOut::Connect { connection, .. }) = out.pop() else { panic!("expected a connection attempt") };
+    let Some(PeerOut::Connect { connection, .. }) = out.pop() else {
+        panic!("expected a connection attempt")
+    };
     peers.opened(now, connection, &mut out);
     let Some(PeerOut::Send { frame, .. }) = out.into_iter().next() else {
         panic!("expected a hello")
@@ -264,7 +266,9 @@ mod tests {
     fn each_way(seed: &[u8], read: impl Fn(&[u8])) {
         read(seed);
         let mut prng = Prng::new(3);
-        let mut any = |below: usize| usize::try_from(prng.below(below as u64 + 1)).expect("the value is small");
+        let mut any = |below: usize| {
+            usize::try_from(prng.below(below as u64 + 1)).expect("the value is small")
+        };
         for _ in 0..500 {
             let mut bytes = seed.to_vec();
             for _ in 0..=any(3) {

@@ -7,9 +7,9 @@
 //!
 //! This module has no sockets, files or timers, so the server and the simulator run the same code.
 
-pub mod leave;
 pub mod controller;
 pub mod handshake;
+pub mod leave;
 pub mod peers;
 
 use std::collections::VecDeque;
@@ -88,55 +88,35 @@ pub enum Input<'a> {
         len: usize,
     },
     /// An outbound connection was established.
-    Opened {
-        connection: u64,
-    },
+    Opened { connection: u64 },
     /// An outbound connection was refused: nothing listens at the address.
-    Refused {
-        connection: u64,
-    },
+    Refused { connection: u64 },
     /// An inbound connection was accepted.
     Accepted {
         /// Id assigned to the connection by the caller.
         connection: u64,
     },
     /// A connection was closed, or the attempt to connect timed out.
-    Closed {
-        connection: u64,
-    },
+    Closed { connection: u64 },
     /// A frame was received.
-    Received {
-        connection: u64,
-        frame: &'a [u8],
-    },
+    Received { connection: u64, frame: &'a [u8] },
     /// A frame from [`Output::Send`] was rejected because the connection's send queue is full.
-    NotTaken {
-        connection: u64,
-        frame: Vec<u8>,
-    },
+    NotTaken { connection: u64, frame: Vec<u8> },
     /// The host's clocks have diverged since the last input.
     ClockJumped,
     /// A member sent replication messages on a connection read elsewhere ([`Output::SlotsOpen`]).
     /// Report this once with the next tick, regardless of the number of messages.
-    Heard {
-        from: Member,
-    },
+    Heard { from: Member },
     /// A member sent frames on an [`Output::RequestsOpen`] connection. This shows that the link is
     /// up but, unlike replication messages, does not clear a suspicion.
-    HeardRequests {
-        from: Member,
-    },
+    HeardRequests { from: Member },
     /// The last [`Output::Write`] is durable.
     Persisted,
     /// Outgoing replication messages from the shards.
-    Messages {
-        messages: Frames,
-    },
+    Messages { messages: Frames },
     /// An operator command for the metadata leader. It may be lost, so the caller must check the
     /// map and retry.
-    Operate {
-        command: Command,
-    },
+    Operate { command: Command },
     /// An operator declares the quorum permanently lost and makes this node the only voter.
     TakeOver,
     /// The load of this node's slots, to be reported every
@@ -146,10 +126,7 @@ pub enum Input<'a> {
         report: Box<LoadReport>,
     },
     /// Sends a [`crate::forward_frame`] frame to a member.
-    Request {
-        to: Member,
-        frame: Vec<u8>,
-    },
+    Request { to: Member, frame: Vec<u8> },
 }
 
 /// An action requested by a [`MemberMachine`]. Outputs must be performed in order.
@@ -162,58 +139,33 @@ pub enum Output {
         address: Arc<str>,
     },
     /// Send a frame on a connection.
-    Send {
-        connection: u64,
-        frame: Vec<u8>,
-    },
+    Send { connection: u64, frame: Vec<u8> },
     /// An outbound connection to a member is open. Once all earlier outputs are performed, the
     /// caller may write to it directly instead of using [`Input::Messages`] or [`Input::Request`].
-    ChannelOpen {
-        to: Member,
-        lane: Lane,
-        connection: u64,
-    },
+    ChannelOpen { to: Member, lane: Lane, connection: u64 },
     /// From now on, this inbound connection carries only replication messages.
     ///
     /// The owner of the shards may read it directly ([`crate::membership::peers::messages_in`],
     /// [`receive`]) and report [`Input::Heard`] instead of [`Input::Received`]. The end of the
     /// connection must still be reported.
-    SlotsOpen {
-        connection: u64,
-        from: Member,
-    },
+    SlotsOpen { connection: u64, from: Member },
     /// From now on, this inbound connection carries only [`crate::forward_frame`] frames.
     ///
     /// Once all earlier outputs are performed, any thread may read it directly and report
     /// [`Input::HeardRequests`], bypassing [`Input::Received`] and [`Output::Request`]. The end of
     /// the connection must still be reported.
-    RequestsOpen {
-        connection: u64,
-        from: Member,
-    },
+    RequestsOpen { connection: u64, from: Member },
     /// Close a connection after flushing the frames already sent on it.
-    Close {
-        connection: u64,
-    },
+    Close { connection: u64 },
     /// Write and sync the metadata log, then report [`Input::Persisted`].
-    Write {
-        write: Write,
-    },
+    Write { write: Write },
     /// Another member sent a [`crate::forward_frame`] frame.
-    Request {
-        from: Member,
-        frame: Vec<u8>,
-    },
+    Request { from: Member, frame: Vec<u8> },
     /// These frames from [`Input::Request`] were not sent and never will be.
-    Unsent {
-        to: Member,
-        frames: Vec<Vec<u8>>,
-    },
+    Unsent { to: Member, frames: Vec<Vec<u8>> },
     /// All unanswered [`Input::Request`] frames sent to this member are in doubt: they may or may
     /// not have arrived.
-    Lost {
-        to: Member,
-    },
+    Lost { to: Member },
     /// Another cluster recalls this process by name, and the process may join because it is the
     /// only member of the cluster that it bootstrapped. Repeated on every tick while the recall is
     /// pending.
@@ -230,9 +182,7 @@ pub enum Output {
         version: u8,
     },
     /// A peer violated the protocol.
-    Misbehaved {
-        from: Sender,
-    },
+    Misbehaved { from: Sender },
     /// Another live process has this node's name, so this process must exit. The machine ignores
     /// further inputs.
     NameTaken,

@@ -341,7 +341,11 @@ mod tests {
         assert_eq!(world.all.set_evicted(NamespaceId(3), false), None);
         assert!(!world.all.has_gone() && !world.all.is_gone(NamespaceId(17)));
         world.decide(&Command::DropNamespace { namespace: made });
-        assert_eq!(world.all.get("db3").map(|row| row.terms), Some(terms), "other namespaces are unchanged");
+        assert_eq!(
+            world.all.get("db3").map(|row| row.terms),
+            Some(terms),
+            "other namespaces are unchanged"
+        );
         assert!(world.all.is_gone(made) && world.all.has_gone());
         world.put("tenant", None);
         assert_eq!(world.all.id_of("tenant"), Some(NamespaceId(17)));

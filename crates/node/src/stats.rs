@@ -464,7 +464,11 @@ mod tests {
         stats.add(1, Counter::BytesIn, 3200);
         stats.add(1, Counter::BytesOut, 32);
         stats.sample(Instant(1_000_000_000));
-        assert_eq!(stats.commands_per_second(), 1, "the mean of one sample of 16 and 15 empty samples");
+        assert_eq!(
+            stats.commands_per_second(),
+            1,
+            "the mean of one sample of 16 and 15 empty samples"
+        );
         assert_eq!((stats.bytes_in_per_second(), stats.bytes_out_per_second()), (200, 2));
     }
 }

@@ -119,7 +119,8 @@ impl World {
             budget,
             passwords: Passwords::default(),
             server_names: Vec::new(),
-            disabled_commands: Disabled::of(&["FLUSHALL".to_owned()]).expect("FLUSHALL is a command"),
+            disabled_commands: Disabled::of(&["FLUSHALL".to_owned()])
+                .expect("FLUSHALL is a command"),
             namespaces: crate::namespaces::Namespaces::default(),
             content_types: Arc::default(),
             tunables: Tunables::new(0, 1),

@@ -7,13 +7,9 @@ use core::fmt;
 #[derive(Clone, Debug, PartialEq)]
 pub enum RingError {
     /// Two nodes have the same name.
-    DuplicateNode {
-        name: String,
-    },
+    DuplicateNode { name: String },
     /// No node has the given name.
-    UnknownNode {
-        name: String,
-    },
+    UnknownNode { name: String },
     /// An owner list refers to an index outside the list of nodes.
     UnknownIndex {
         /// The invalid index.
@@ -22,9 +18,7 @@ pub enum RingError {
         nodes: usize,
     },
     /// A weight is outside the range 0.01 to 100.
-    WeightOutOfRange {
-        weight: f64,
-    },
+    WeightOutOfRange { weight: f64 },
     /// A node name is empty or too long.
     NameLen {
         /// Length of the name, in bytes.
@@ -38,15 +32,9 @@ pub enum RingError {
         max: usize,
     },
     /// There are more nodes than placement supports.
-    TooManyNodes {
-        count: usize,
-        max: usize,
-    },
+    TooManyNodes { count: usize, max: usize },
     /// The replica count is 0 or too large.
-    ReplicasOutOfRange {
-        replicas: u8,
-        max: u8,
-    },
+    ReplicasOutOfRange { replicas: u8, max: u8 },
     /// The list of current owners does not have exactly one entry per slot.
     SlotCount {
         /// Length of the list.
@@ -64,12 +52,18 @@ impl fmt::Display for RingError {
             Self::UnknownIndex { node, nodes } => {
                 write!(f, "owner index {node} is out of range for {nodes} nodes")
             }
-            Self::WeightOutOfRange { weight } => write!(f, "weight {weight} is out of range: it must be 0.01 to 100"),
+            Self::WeightOutOfRange { weight } => {
+                write!(f, "weight {weight} is out of range: it must be 0.01 to 100")
+            }
             Self::NameLen { len, max } => {
                 write!(f, "node name is {len} bytes long: it must be 1 to {max} bytes")
             }
-            Self::ZoneLen { len, max } => write!(f, "zone name is {len} bytes long: the limit is {max} bytes"),
-            Self::TooManyNodes { count, max } => write!(f, "too many nodes: {count} (the limit is {max})"),
+            Self::ZoneLen { len, max } => {
+                write!(f, "zone name is {len} bytes long: the limit is {max} bytes")
+            }
+            Self::TooManyNodes { count, max } => {
+                write!(f, "too many nodes: {count} (the limit is {max})")
+            }
             Self::ReplicasOutOfRange { replicas, max } => {
                 write!(f, "replica count {replicas} is out of range: it must be 1 to {max}")
             }

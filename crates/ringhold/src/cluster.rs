@@ -51,7 +51,7 @@ pub use describe::{ClusterSnapshot, NodeSnapshot};
 pub(crate) use describe::{SlotsOf, settings_json, state_name};
 pub use disk::DataDirError;
 pub(crate) use events::{Piece, map_event};
-pub(crate) use leave::{hand_over, announce_departure};
+pub(crate) use leave::{announce_departure, hand_over};
 pub use notice::Notice;
 pub(crate) use shards::{MemberShards, Stepper};
 pub(crate) use status::{Keepers, MemberStatus};
@@ -145,7 +145,11 @@ impl fmt::Display for ClusterError {
                 write!(f, "secret-file: cannot read {}: {source}", path.display())
             }
             Self::Secret { path, source } => {
-                write!(f, "secret-file: {} does not contain a valid secret: {source}", path.display())
+                write!(
+                    f,
+                    "secret-file: {} does not contain a valid secret: {source}",
+                    path.display()
+                )
             }
             Self::Unreachable(error) => error.fmt(f),
             Self::CutOff { peers } => write!(
@@ -196,7 +200,9 @@ impl fmt::Display for ClusterError {
                 within.as_secs()
             ),
             Self::Ended(why) => why.fmt(f),
-            Self::System(error) => write!(f, "cannot allocate system resources for the node: {error}"),
+            Self::System(error) => {
+                write!(f, "cannot allocate system resources for the node: {error}")
+            }
         }
     }
 }

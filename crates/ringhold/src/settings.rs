@@ -257,10 +257,7 @@ impl Settings {
             }
         }
         if self.connections_max == 0 {
-            return Err(SettingsError::new(
-                "max-connections",
-                "must be at least 1".to_owned(),
-            ));
+            return Err(SettingsError::new("max-connections", "must be at least 1".to_owned()));
         }
         if self.in_flight_len_max < IN_FLIGHT_MIN {
             return Err(SettingsError::new(
@@ -271,8 +268,10 @@ impl Settings {
         if let Err(name) = Disabled::of(&self.disabled_commands) {
             return Err(SettingsError::new(
                 "disable-command",
-                format!("unknown command `{name}`: use a command name such as `flushall`, without a \
-                     subcommand"),
+                format!(
+                    "unknown command `{name}`: use a command name such as `flushall`, without a \
+                     subcommand"
+                ),
             ));
         }
         self.check_listeners()?;
@@ -284,7 +283,8 @@ impl Settings {
         if self.http.is_empty() && self.resp.is_empty() && self.resp_cluster.is_empty() {
             return Err(SettingsError::new(
                 "http",
-                "no client listener is configured: set an address for http, resp or resp-cluster".to_owned(),
+                "no client listener is configured: set an address for http, resp or resp-cluster"
+                    .to_owned(),
             ));
         }
         let named = |name, addresses| std::iter::repeat(name).zip(addresses);
@@ -326,27 +326,34 @@ impl Settings {
         if self.is_standby && self.duty == Duty::Witness {
             return error(
                 "standby",
-                "a witness never holds data: set either `standby` or `witness`, not both".to_owned(),
+                "a witness never holds data: set either `standby` or `witness`, not both"
+                    .to_owned(),
             );
         }
         if self.broken_log == BrokenLog::SetAside && self.data_dir.is_none() {
-            return error(
-                "rejoin-empty",
-                "requires --data-dir".to_owned(),
-            );
+            return error("rejoin-empty", "requires --data-dir".to_owned());
         }
         let replicas = self.replicas.unwrap_or(Cluster::STANDARD.replicas);
         if !(1..=REPLICAS_MAX).contains(&replicas) {
-            return error("replicas", format!("must be between 1 and {REPLICAS_MAX}, got {replicas}"));
+            return error(
+                "replicas",
+                format!("must be between 1 and {REPLICAS_MAX}, got {replicas}"),
+            );
         }
         if let Some(min) = self.insync_min.filter(|min| !(1..=replicas).contains(min)) {
-            return error("min-insync", format!("must be between 1 and the number of replicas ({replicas}), got {min}"));
+            return error(
+                "min-insync",
+                format!("must be between 1 and the number of replicas ({replicas}), got {min}"),
+            );
         }
         if Weight::from_f64(self.weight).is_none() {
             return error("weight", format!("must be between 0.01 and 100, got {}", self.weight));
         }
         if self.zone.len() > ZONE_LEN_MAX {
-            return error("zone", format!("must be at most {ZONE_LEN_MAX} bytes long, got {}", self.zone.len()));
+            return error(
+                "zone",
+                format!("must be at most {ZONE_LEN_MAX} bytes long, got {}", self.zone.len()),
+            );
         }
         let announced = self.announce_peer.iter().map(|address| ("announce-peer", address));
         for (setting, address) in announced.chain(self.join.iter().map(|it| ("join", it))) {

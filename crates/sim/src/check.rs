@@ -63,8 +63,10 @@ pub fn check(history: &History) -> Result<(), Anomaly> {
             match search::linearizable(&acts, STEPS_MAX) {
                 Verdict::Yes => {}
                 Verdict::Undecided => {
-                    let text =
-                        format!("key {} generation {generation}: search step limit exceeded", key.key.0);
+                    let text = format!(
+                        "key {} generation {generation}: search step limit exceeded",
+                        key.key.0
+                    );
                     return Err(Anomaly { kind: "undecided", text });
                 }
                 Verdict::No => {

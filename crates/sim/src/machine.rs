@@ -108,10 +108,7 @@ pub enum Input<'a> {
     /// durable.
     DiskFailed(DiskId),
     /// The result of [`Output::Read`]: the entire file, which is empty if it does not exist.
-    Contents {
-        id: DiskId,
-        bytes: &'a [u8],
-    },
+    Contents { id: DiskId, bytes: &'a [u8] },
 }
 
 /// An effect requested by a machine, or an observation for the checker.
@@ -142,27 +139,14 @@ pub enum Output {
     /// request is kept.
     WakeAt(Instant),
     /// Appends to a file, creating it if necessary.
-    Append {
-        file: &'static str,
-        bytes: Vec<u8>,
-    },
+    Append { file: &'static str, bytes: Vec<u8> },
     /// Makes everything appended to a file durable.
-    Sync {
-        file: &'static str,
-        id: DiskId,
-    },
+    Sync { file: &'static str, id: DiskId },
     /// Atomically and durably replaces a file's contents (write a temporary file, sync, rename,
     /// sync the directory). After a crash the file is the old or the new one, never a mixture.
-    Replace {
-        file: &'static str,
-        bytes: Vec<u8>,
-        id: DiskId,
-    },
+    Replace { file: &'static str, bytes: Vec<u8>, id: DiskId },
     /// Reads an entire file.
-    Read {
-        file: &'static str,
-        id: DiskId,
-    },
+    Read { file: &'static str, id: DiskId },
     /// Exits the process. The host restarts it, as after a kill.
     Exit,
     /// Records in the history that a client invoked an operation.
@@ -178,10 +162,7 @@ pub enum Output {
         values: Vec<Value>,
     },
     /// Records in the history the outcome of an operation.
-    Returned {
-        call: CallId,
-        outcome: Outcome,
-    },
+    Returned { call: CallId, outcome: Outcome },
     /// Records in the history that a client served a value from its near cache.
     Recalled {
         /// The call that originally read the value.

@@ -130,7 +130,9 @@ fn entries() -> impl Iterator<Item = Entry> {
 
 fn entry_of(name: &str) -> anyhow::Result<Entry> {
     let entry = entries().find(|entry| entry.name == name);
-    entry.with_context(|| format!("unknown system `{name}`: use --list to show the available systems"))
+    entry.with_context(|| {
+        format!("unknown system `{name}`: use --list to show the available systems")
+    })
 }
 
 /// Runs the regression seeds. Returns whether all correct systems passed and all flawed ones were
@@ -260,7 +262,10 @@ fn run_mutants(_args: &Args) -> anyhow::Result<bool> {
     bail!("--mutants requires a build with `--cfg ringhold_mutants`")
 }
 
-#[expect(clippy::disallowed_methods, reason = "the speed of the simulation is measured in real time")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the speed of the simulation is measured in real time"
+)]
 fn run_range(args: &Args) -> anyhow::Result<bool> {
     let entry = entry_of(&args.system)?;
     let seeds = args.seed.map_or(args.seeds.0..args.seeds.1, |seed| seed..seed + 1);
@@ -279,7 +284,9 @@ fn run_range(args: &Args) -> anyhow::Result<bool> {
     for one in missed.iter().filter(|_| args.coverage) {
         match one.percent {
             0 => println!("event {} never occurred", one.event),
-            percent => println!("event {} occurred in fewer than {percent}% of the seeds", one.event),
+            percent => {
+                println!("event {} occurred in fewer than {percent}% of the seeds", one.event)
+            }
         }
     }
     let is_as_expected = (totals.anomalies == 0) == entry.is_right;

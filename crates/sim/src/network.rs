@@ -258,7 +258,8 @@ impl Network {
             connection.ends = ends;
             return Line { idx, serial: connection.serial };
         }
-        let idx = u32::try_from(self.connections.len()).expect("the connection count fits in a u32");
+        let idx =
+            u32::try_from(self.connections.len()).expect("the connection count fits in a u32");
         let lanes = [Lane::default(), Lane::default()];
         self.connections.push(Connection { serial: 0, ends, lanes, framing: Framing::Frames });
         Line { idx, serial: 0 }

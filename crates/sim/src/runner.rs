@@ -161,7 +161,8 @@ fn advance(
 }
 
 fn not_healed(mix: &Mix) -> Anomaly {
-    let text = format!("the system did not heal within {:?} after all faults were repaired", mix.heal_max);
+    let text =
+        format!("the system did not heal within {:?} after all faults were repaired", mix.heal_max);
     Anomaly { kind: "not-healed", text }
 }
 

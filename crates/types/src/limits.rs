@@ -37,4 +37,5 @@ pub const NODE_NAME_LEN_MAX: usize = 255;
 pub const ZONE_LEN_MAX: usize = 64;
 
 const _: () = assert!(VALUE_LEN_DEFAULT <= VALUE_LEN_CEILING, "the default is within the ceiling");
-const _: () = assert!((DATABASES as usize) < NAMESPACES_MAX, "the databases fit in the namespace limit");
+const _: () =
+    assert!((DATABASES as usize) < NAMESPACES_MAX, "the databases fit in the namespace limit");

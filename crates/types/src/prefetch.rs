@@ -38,10 +38,7 @@ impl Hint {
     #[inline]
     #[cfg_attr(
         target_arch = "x86_64",
-        expect(
-            unsafe_code,
-            reason = "the prefetch intrinsic reads nothing and cannot fault"
-        )
+        expect(unsafe_code, reason = "the prefetch intrinsic reads nothing and cannot fault")
     )]
     pub fn fetch(self, offset: usize) {
         let at = self.0.get().wrapping_add(offset);

@@ -32,8 +32,13 @@ pub(super) fn measure(tool: &str) -> anyhow::Result<(String, Value)> {
         offer.run(&popularity, &keys, SETTLE)?;
         let p99 = offer.look(&popularity, &keys)?;
         let (even, moved) = (level(cluster)?, cluster.slots_since(idx, "hand-over")?);
-        ensure!(cluster.slots_since(idx, "failover")? == 0, "a node failed over during the measurement");
-        say(&format!("imbalance {uneven:.2} to {even:.2}, {moved} slots handed over, p99 {p99:.1} ms"))?;
+        ensure!(
+            cluster.slots_since(idx, "failover")? == 0,
+            "a node failed over during the measurement"
+        );
+        say(&format!(
+            "imbalance {uneven:.2} to {even:.2}, {moved} slots handed over, p99 {p99:.1} ms"
+        ))?;
         levels.push(even);
         write!(rows, "| {uneven:.2} | {even:.2} | {moved} | ")?;
         match before.replace(p99) {

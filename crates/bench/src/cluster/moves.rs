@@ -238,7 +238,8 @@ impl<'t> Growth<'t> {
         self.clock.wait(Duration::from_millis(1100));
         let outcome = act();
         kill_process(Pid::from_child(&clients), Signal::INT)?;
-        let p99_us = report(clients)?["latency_us"]["p99"].as_f64().context("the load report has no p99")?;
+        let p99_us =
+            report(clients)?["latency_us"]["p99"].as_f64().context("the load report has no p99")?;
         Ok((p99_us / 1e3, outcome))
     }
 

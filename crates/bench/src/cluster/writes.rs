@@ -111,7 +111,9 @@ fn redis_pair() -> anyhow::Result<[Server; 2]> {
         let info = text_of("redis-cli", &["-p", &port, "info", "replication"]).ok()?;
         info.contains("state=online").then_some(())
     };
-    Clock::start().wait_for(Duration::from_secs(30), is_copied).context("timed out waiting for the Redis replica to sync")?;
+    Clock::start()
+        .wait_for(Duration::from_secs(30), is_copied)
+        .context("timed out waiting for the Redis replica to sync")?;
     Ok([primary, replica])
 }
 

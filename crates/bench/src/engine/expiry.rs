@@ -80,7 +80,11 @@ pub(super) fn run() -> anyhow::Result<(String, Value)> {
     played.latencies.sort_unstable();
     let tables: u64 = shards.all.iter().map(|shard| shard.space_stats(NS).table_bytes).sum();
     let used = [before, full, held(&shards), tables, shards.budget.used()];
-    say(&format!("expiry: memory reclaimed after {:?} ns, p99.9 {} ns", played.back_ns, played.latency(999)))?;
+    say(&format!(
+        "expiry: memory reclaimed after {:?} ns, p99.9 {} ns",
+        played.back_ns,
+        played.latency(999)
+    ))?;
     Ok((page(&played, shards.all.len(), used)?, figures(&played, used)))
 }
 

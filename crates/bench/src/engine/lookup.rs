@@ -62,8 +62,10 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
             verdict(batched <= BATCHED_MAX),
             verdict(single <= SINGLE_MAX)
         )?;
-        say(&format!("lookups, {entries} entries: batch / single {batched:.2}, single / hashbrown \
-             {single:.2}"))?;
+        say(&format!(
+            "lookups, {entries} entries: batch / single {batched:.2}, single / hashbrown \
+             {single:.2}"
+        ))?;
         figures.push(json!({ "entries": entries, "batched_ns": of(0), "single_ns": of(1), "hashbrown_ns": of(2),
             "batched_ratio": batched, "single_ratio": single }));
     }

@@ -48,7 +48,10 @@ pub(super) fn run(rounds: usize) -> anyhow::Result<(String, Value)> {
             cold.push(scanned(&shards, slot, Some(IN_SLOT))?);
             warm.push(scanned(&shards, slot, Some(IN_SLOT))?);
         }
-        ensure!(other.iter().step_by(64).all(|&byte| byte == other[0]), "the cache-flushing buffer was not written");
+        ensure!(
+            other.iter().step_by(64).all(|&byte| byte == other[0]),
+            "the cache-flushing buffer was not written"
+        );
         let others = (0..100).filter_map(|number| Slot::new(number * 160 + 1));
         let others = others.map(|slot| scanned(&shards, slot, None));
         let others = others.collect::<anyhow::Result<Vec<f64>>>()?;
@@ -75,10 +78,16 @@ fn filled(entries: u32) -> anyhow::Result<Shards> {
     for number in 0..entries {
         if number % every == 0 && in_slot < IN_SLOT {
             let key = format!("{TAG}{in_slot:026}");
-            ensure!(shards.put(key.as_bytes(), &value, Deadlines::NEVER, START), "a write was rejected");
+            ensure!(
+                shards.put(key.as_bytes(), &value, Deadlines::NEVER, START),
+                "a write was rejected"
+            );
             in_slot += 1;
         } else if Slot::of_key(&key(number)) != slot {
-            ensure!(shards.put(&key(number), &value, Deadlines::NEVER, START), "a write was rejected");
+            ensure!(
+                shards.put(&key(number), &value, Deadlines::NEVER, START),
+                "a write was rejected"
+            );
         }
     }
     ensure!(in_slot == IN_SLOT, "too few entries were written to the slot");
@@ -95,7 +104,13 @@ fn scanned(shards: &Shards, slot: Slot, expected: Option<u32>) -> anyhow::Result
         bytes += entry.key().len() + entry.value().len();
     });
     let time = ns(thread_time().saturating_sub(begin)) as f64 / 1000.0;
-    ensure!(rest.is_none() && bytes == count as usize * (32 + VALUE_LEN), "the scan was incomplete");
-    ensure!(expected.is_none_or(|expected| count == expected), "the scan found an unexpected number of entries: {count}");
+    ensure!(
+        rest.is_none() && bytes == count as usize * (32 + VALUE_LEN),
+        "the scan was incomplete"
+    );
+    ensure!(
+        expected.is_none_or(|expected| count == expected),
+        "the scan found an unexpected number of entries: {count}"
+    );
     Ok(time)
 }

@@ -237,7 +237,10 @@ fn replayed(program: Program, tool: &str, given: Limit, replay: &Replay) -> anyh
         }
         for (idx, &key) in replay.keys.iter().enumerate().skip(at).take(len) {
             let found = client.got()?.map(<[u8]>::len);
-            ensure!(found.is_none_or(|len| len == stored_len(key)), "key {key} has a value of the wrong length");
+            ensure!(
+                found.is_none_or(|len| len == stored_len(key)),
+                "key {key} has a value of the wrong length"
+            );
             if found.is_none() {
                 missing.push(key);
             }

@@ -121,7 +121,9 @@ fn serve(made: Arc<AtomicUsize>) -> anyhow::Result<SocketAddr> {
 /// For each key read from stdin, makes all callers request it and prints the number that got no
 /// value.
 pub(crate) fn call(words: &[&str]) -> anyhow::Result<()> {
-    let [origin, nodes @ ..] = words else { anyhow::bail!("`callers` is an internal command of `bench library`") };
+    let [origin, nodes @ ..] = words else {
+        anyhow::bail!("`callers` is an internal command of `bench library`")
+    };
     let origin: SocketAddr = origin.parse()?;
     let (sender, mut keys) = mpsc::unbounded_channel();
     Builder::new().spawn(move || {

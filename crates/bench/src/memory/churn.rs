@@ -146,7 +146,11 @@ fn written(port: u16, seed: u64, share: u64) -> anyhow::Result<(u64, u64)> {
 }
 
 /// Maps `uniform` in `0..=1` to a log-uniform value length.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "clamped to 1..=VALUE_LEN_MAX")]
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "clamped to 1..=VALUE_LEN_MAX"
+)]
 fn lens(uniform: f64) -> usize {
     (uniform * VALUE_LEN_MAX.ln()).exp().clamp(1.0, VALUE_LEN_MAX) as usize
 }

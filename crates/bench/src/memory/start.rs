@@ -50,7 +50,10 @@ fn first_client(server: &Server, until: std::time::Instant) -> anyhow::Result<Cl
         match Client::open(server.port, Protocol::Resp) {
             Ok(client) => return Ok(client),
             Err(error) => {
-                ensure!(clock::now() < until, error.context("timed out waiting for the server to start"));
+                ensure!(
+                    clock::now() < until,
+                    error.context("timed out waiting for the server to start")
+                );
                 clock::wait(Duration::from_micros(200));
             }
         }

@@ -174,8 +174,10 @@ impl KeyPattern {
             bail!("N in `%0Nd` must be between 1 and 1024, got {width}");
         }
         if text.bytes().any(|byte| !byte.is_ascii_graphic() || byte == b'/' || byte == b'?') {
-            bail!("the key pattern must be printable ASCII without spaces, `/` or `?`, because keys \
-                 are used in URL paths");
+            bail!(
+                "the key pattern must be printable ASCII without spaces, `/` or `?`, because keys \
+                 are used in URL paths"
+            );
         }
         let zero = [head.as_bytes(), &b"0".repeat(width), tail.as_bytes()].concat();
         Ok(Self { zero, digits_end: head.len() + width, digits_count: width })

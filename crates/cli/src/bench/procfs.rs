@@ -22,8 +22,7 @@ impl Cpu {
         for pid in pids {
             let line = std::fs::read_to_string(format!("/proc/{pid}/stat"))
                 .with_context(|| format!("cannot read the CPU time of process {pid}"))?;
-            let cpu =
-                parse(&line).with_context(|| format!("cannot parse /proc/{pid}/stat"))?;
+            let cpu = parse(&line).with_context(|| format!("cannot parse /proc/{pid}/stat"))?;
             sum.user_us += cpu.user_us;
             sum.system_us += cpu.system_us;
         }

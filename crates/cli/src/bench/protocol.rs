@@ -197,7 +197,8 @@ impl Codec {
             ProtocolName::Memcached => {
                 let ttl_s = framing.ttl.map_or(0, |ttl| ttl.as_secs());
                 if framing.ttl.is_some() {
-                    std::num::NonZeroU64::new(ttl_s).context("memcached requires a --ttl of at least 1 second")?;
+                    std::num::NonZeroU64::new(ttl_s)
+                        .context("memcached requires a --ttl of at least 1 second")?;
                 }
                 memcached::templates(pattern, ttl_s)
             }

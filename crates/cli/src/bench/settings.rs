@@ -158,11 +158,19 @@ impl BenchArgs {
         self.check_numbers()?;
         let pattern = KeyPattern::parse(&self.pattern_text()?)?;
         let key_len = pattern.zero.len();
-        ensure!(key_len <= KEY_LEN_MAX, "keys would be {key_len} bytes long, but the maximum is {KEY_LEN_MAX}");
+        ensure!(
+            key_len <= KEY_LEN_MAX,
+            "keys would be {key_len} bytes long, but the maximum is {KEY_LEN_MAX}"
+        );
         let capacity = pattern.capacity();
-        ensure!(self.keys <= capacity, "--keys {} is too large: the key pattern allows only {capacity} keys", self.keys);
+        ensure!(
+            self.keys <= capacity,
+            "--keys {} is too large: the key pattern allows only {capacity} keys",
+            self.keys
+        );
         let lengths = Lengths::parse(&self.value_len).context("--value-len")?;
-        let fill = self.fill.map(u8::try_from).transpose().context("--fill must be a single byte")?;
+        let fill =
+            self.fill.map(u8::try_from).transpose().context("--fill must be a single byte")?;
         let values = Values::new(lengths, fill, self.seed);
         let host = self.endpoint.trim_start_matches("http://").trim_end_matches('/');
         let codec = Codec::new(self.protocol, &pattern, values, &self.framing(host)?)?;
@@ -198,7 +206,10 @@ impl BenchArgs {
             self.threads,
             self.connections
         );
-        ensure!((1..=PIPELINE_MAX).contains(&self.pipeline), "--pipeline must be between 1 and {PIPELINE_MAX}");
+        ensure!(
+            (1..=PIPELINE_MAX).contains(&self.pipeline),
+            "--pipeline must be between 1 and {PIPELINE_MAX}"
+        );
         ensure!(self.keys > 0, "--keys must be at least 1");
         ensure!((0.0..=1.0).contains(&self.read_share), "--read-share must be between 0 and 1");
         ensure!((0.0..=10.0).contains(&self.zipf), "--zipf must be between 0 and 10");
@@ -249,8 +260,9 @@ pub(crate) struct Framing {
 }
 
 fn resolve(host: &str) -> anyhow::Result<SocketAddr> {
-    let mut addresses =
-        host.to_socket_addrs().with_context(|| format!("cannot resolve `{host}`: expected HOST:PORT"))?;
+    let mut addresses = host
+        .to_socket_addrs()
+        .with_context(|| format!("cannot resolve `{host}`: expected HOST:PORT"))?;
     addresses.next().with_context(|| format!("`{host}` does not resolve to any address"))
 }
 
@@ -265,7 +277,9 @@ fn parse_duration(text: &str) -> Result<Duration, String> {
         "h" => 3600.0,
         _ => return Err(format!("unknown unit `{unit}`: expected ms, s, m or h")),
     };
-    let number: f64 = number.parse().map_err(|_| "expected a number with an optional unit, such as 30s".to_owned())?;
+    let number: f64 = number
+        .parse()
+        .map_err(|_| "expected a number with an optional unit, such as 30s".to_owned())?;
     Duration::try_from_secs_f64(number * seconds).map_err(|error| error.to_string())
 }
 

@@ -56,7 +56,10 @@ fn check(
             let used = codec.answers(&rest, &mut sink)?;
             rest.drain(..used);
         }
-        assert!(waiting.is_empty() && rest.is_empty(), "every request has a reply and every byte is consumed");
+        assert!(
+            waiting.is_empty() && rest.is_empty(),
+            "every request has a reply and every byte is consumed"
+        );
         let errors = tally.errors.values().sum();
         all.push([tally.hits, tally.misses, tally.stored, tally.wrong, errors]);
     }

@@ -45,7 +45,9 @@ impl Lengths {
             return Ok(Self::Etc);
         }
         let (min, max) = text.split_once('-').unwrap_or((text, text));
-        let hint = || format!("invalid length `{text}`: expected a number, a range such as 10-1000, or `etc`");
+        let hint = || {
+            format!("invalid length `{text}`: expected a number, a range such as 10-1000, or `etc`")
+        };
         let min: usize = min.parse().with_context(hint)?;
         let max: usize = max.parse().with_context(hint)?;
         if min > max {

@@ -142,5 +142,8 @@ fn an_operator_works_from_the_command_line() {
         serde_json::from_str(&text).is_ok_and(|cluster| is_back(&cluster))
     });
     assert!(looks, "{}", run(&first, &["node", "list"]).1);
-    assert!(test_kill_process(pid(&nodes[1])).is_ok(), "the node rejoined without a process restart");
+    assert!(
+        test_kill_process(pid(&nodes[1])).is_ok(),
+        "the node rejoined without a process restart"
+    );
 }

@@ -152,7 +152,9 @@ impl Streams {
     /// Reads the next frame and returns its type, flags, stream id and payload.
     fn receive(&mut self) -> ((u8, u8, u32), Vec<u8>) {
         let mut head = [0; 9];
-        self.stream.read_exact(&mut head).expect("the connection stays open until all responses arrive");
+        self.stream
+            .read_exact(&mut head)
+            .expect("the connection stays open until all responses arrive");
         let [_, high, low, kind, flags, id @ ..] = head;
         let mut payload = vec![0; usize::from(u16::from_be_bytes([high, low]))];
         self.stream.read_exact(&mut payload).unwrap();
@@ -181,7 +183,10 @@ impl Streams {
                 (RST_STREAM, _) => panic!("stream {id} was reset: {payload:?}"),
                 (GOAWAY, _) => {
                     let last = u32::from_be_bytes(payload[..4].try_into().unwrap());
-                    assert!(open.keys().all(|id| *id <= last), "GOAWAY excludes the streams after {last}");
+                    assert!(
+                        open.keys().all(|id| *id <= last),
+                        "GOAWAY excludes the streams after {last}"
+                    );
                     assert_eq!(payload[4..8], [0; 4], "GOAWAY carries no error code");
                     is_last = true;
                 }
@@ -255,7 +260,8 @@ impl Seeker {
         for (_, slot, home) in &mut self.keys {
             let has_it =
                 |range: &&Value| (range[0].as_u64()..=range[1].as_u64()).contains(&Some(*slot));
-            let node = &ranges.as_array().unwrap().iter().find(has_it).expect("the slot is served")[2];
+            let node =
+                &ranges.as_array().unwrap().iter().find(has_it).expect("the slot is served")[2];
             *home = format!("{}:{}", node[0].as_str().unwrap(), node[1]);
         }
     }

@@ -240,7 +240,9 @@ fn nodes_of_one_machine_have_names_of_their_own_and_keep_them() {
         let flags: Vec<&str> = flags.split_whitespace().collect();
         let node = shown(&flags, &[])["node"]["value"].as_str().unwrap().to_owned();
         let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
-        node.strip_prefix(&format!("{host}-")).expect("the name starts with the host name").to_owned()
+        node.strip_prefix(&format!("{host}-"))
+            .expect("the name starts with the host name")
+            .to_owned()
     };
     let none = "--http unix:h,127.0.0.1:0 --resp 127.0.0.1:0 --peer 127.0.0.1:0";
     for (flags, expected) in [
@@ -418,7 +420,10 @@ fn too_few_file_descriptors_are_told_and_survived() {
         Command::new("sh").args(["-c", &serve]).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(process.stderr.take().unwrap()).lines();
     let warning = lines.next().unwrap().unwrap();
-    assert!(warning.contains("the open file limit is 100, but 11000 connections need 11070"), "{warning}");
+    assert!(
+        warning.contains("the open file limit is 100, but 11000 connections need 11070"),
+        "{warning}"
+    );
     assert!(
         warning.contains("ulimit -n 11070") && warning.contains("--max-connections"),
         "{warning}"

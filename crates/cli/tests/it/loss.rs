@@ -16,7 +16,10 @@ fn key_of(asked: &Server, name: &str) -> String {
         let owners = asked.ask_until(&line, "", |status, _| status == 200);
         serde_json::from_str::<Value>(&owners).unwrap()["primary"]["name"] == name
     };
-    (0..100).map(|number| format!("k{number}")).find(is_its).expect("every node owns some of 100 keys")
+    (0..100)
+        .map(|number| format!("k{number}"))
+        .find(is_its)
+        .expect("every node owns some of 100 keys")
 }
 
 /// Returns the events after map index `idx`, as pairs of kind and data.
@@ -97,7 +100,9 @@ fn a_forwarded_write_whose_primary_dies_before_it_answers_is_in_doubt() {
     std::thread::scope(|scope| {
         let set = scope.spawn(move || Resp::connect(&resp).ask(&format!("SET {key} {value}")));
         scope.spawn(move || {
-            until("both writes reach the frozen node", || (unread_len(&peers) >= 2 * VALUE_LEN).then_some(()));
+            until("both writes reach the frozen node", || {
+                (unread_len(&peers) >= 2 * VALUE_LEN).then_some(())
+            });
             drop(c);
         });
         let (status, body) = a.try_ask(&format!("PUT /v1/keys/{key}"), value).unwrap();

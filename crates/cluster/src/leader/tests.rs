@@ -314,7 +314,11 @@ fn who_follows_the_changes_of_a_move_counts_as_who_looks_at_all_slots() {
                 led.obey(out);
             }
             let left = progress.left(led.now, &led.map, true);
-            assert_eq!(left, goal.moving(&led.map).len(), "round {round}, node dies in round {dies_in}");
+            assert_eq!(
+                left,
+                goal.moving(&led.map).len(),
+                "round {round}, node dies in round {dies_in}"
+            );
             let lacks = |slot: &Slot| {
                 goal.owners(*slot).iter().any(|owner| !led.map.slot(*slot).isr.contains(owner))
             };
@@ -426,7 +430,10 @@ fn verdict(against_accused: &[u32], against_accuser: &[u32], around_accuser: &[u
     let command = Command::TakeOver { batch, by };
     let mut out = LeadOut::default();
     led.lead.accuse(led.now, (by, accused), command.clone(), (&led.map, &mut out));
-    assert!(out.commands.is_empty() && out.dials.contains(&accused), "a report against a responsive member stays pending");
+    assert!(
+        out.commands.is_empty() && out.dials.contains(&accused),
+        "a report against a responsive member stays pending"
+    );
     let end = led.now.after(3 * HOLD);
     let mut is_granted = false;
     while led.now < end {

@@ -115,23 +115,13 @@ pub enum Command {
         by: Member,
     },
     /// Sets a node's state and weight.
-    SetNode {
-        node: NodeId,
-        state: NodeState,
-        weight: Weight,
-    },
+    SetNode { node: NodeId, state: NodeState, weight: Weight },
     /// Replaces the cluster settings.
-    SetCluster {
-        settings: Settings,
-    },
+    SetCluster { settings: Settings },
     /// Creates or updates the namespace with the record's name.
-    PutNamespace {
-        record: NamespaceRecord,
-    },
+    PutNamespace { record: NamespaceRecord },
     /// Drops a namespace: it stops accepting requests and its entries are deleted.
-    DropNamespace {
-        namespace: NamespaceId,
-    },
+    DropNamespace { namespace: NamespaceId },
     /// Sets a node's zone (failure domain) until its next process announces one.
     SetZone {
         node: NodeId,
@@ -139,18 +129,14 @@ pub enum Command {
         zone: Arc<str>,
     },
     /// Sets the default acknowledgment mode.
-    SetAck {
-        ack: AckMode,
-    },
+    SetAck { ack: AckMode },
     /// Sets the default memory limit for entries on each node.
     SetMemory {
         /// Limit in bytes, or 0 for a fraction of the machine's memory.
         memory: u64,
     },
     /// Replaces the balancer settings.
-    SetBalancer {
-        tuning: Tuning,
-    },
+    SetBalancer { tuning: Tuning },
     /// Records a balancer decision.
     BalancerRecord {
         /// The decision, which must have the next sequence number.
@@ -254,7 +240,10 @@ impl Map {
         after != *self
     }
 
-    #[expect(clippy::too_many_lines, reason = "one match arm per command, mirroring the command table")]
+    #[expect(
+        clippy::too_many_lines,
+        reason = "one match arm per command, mirroring the command table"
+    )]
     fn apply_one(&mut self, term: u64, command: &Command) {
         match command {
             Command::Register { name, after, announced } => self.register(name, *after, announced),

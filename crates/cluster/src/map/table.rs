@@ -293,7 +293,11 @@ impl Table {
             assert_eq!(row.count, count, "a row's count must match its slots");
             assert_eq!(row.ver, row.config.ver, "a row's ver must match its configuration");
             let free = self.rows.free.iter().filter(|other| **other == place).count();
-            assert_eq!(free, usize::from(count == 0), "each empty row must be on the free list exactly once");
+            assert_eq!(
+                free,
+                usize::from(count == 0),
+                "each empty row must be on the free list exactly once"
+            );
         }
     }
 }

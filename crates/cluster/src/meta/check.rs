@@ -45,9 +45,7 @@ pub enum Violation {
     /// The sender is not a voter, a learner, a live node or an admitted id. A removed voter that
     /// has not learned of its removal also gets this error, so it does not prove that the sender is
     /// faulty.
-    NotMember {
-        from: RaftId,
-    },
+    NotMember { from: RaftId },
     /// The term is more than [`TERM_LEAP_MAX`] ahead, is nonzero in a read request, or is 0 in any
     /// other message.
     Term {
@@ -62,10 +60,7 @@ pub enum Violation {
         idx: u64,
     },
     /// The entries do not follow the previous index contiguously.
-    Hole {
-        expected: u64,
-        found: u64,
-    },
+    Hole { expected: u64, found: u64 },
     /// An entry's term is lower than that of the previous entry or higher than that of the message.
     EntryTerm {
         /// The entry's index.
@@ -92,9 +87,7 @@ pub enum Violation {
         last: u64,
     },
     /// The message contradicts a committed entry.
-    Committed {
-        idx: u64,
-    },
+    Committed { idx: u64 },
     /// A snapshot has an invalid membership.
     Membership,
     /// A snapshot's map is malformed, has the wrong index or one above [`NUMBER_MAX`], or belongs
@@ -117,8 +110,12 @@ impl fmt::Display for Violation {
             Self::WrongTarget { to } => write!(f, "addressed to another node ({to})"),
             Self::NotMember { from } => write!(f, "sender {from} is not a member"),
             Self::Term { term, own } => write!(f, "invalid term {term} (local term is {own})"),
-            Self::Start { idx } => write!(f, "invalid previous index or term in append after index {idx}"),
-            Self::Hole { expected, found } => write!(f, "expected entry {expected}, found entry {found}"),
+            Self::Start { idx } => {
+                write!(f, "invalid previous index or term in append after index {idx}")
+            }
+            Self::Hole { expected, found } => {
+                write!(f, "expected entry {expected}, found entry {found}")
+            }
             Self::EntryTerm { idx, term } => write!(f, "entry {idx} has invalid term {term}"),
             Self::Entry { idx, cause } => write!(f, "entry {idx}: {cause}"),
             Self::CommitBeyondLog { commit, last } => {
@@ -129,7 +126,9 @@ impl fmt::Display for Violation {
             }
             Self::Committed { idx } => write!(f, "contradicts committed entry {idx}"),
             Self::Membership => f.write_str("invalid membership in snapshot"),
-            Self::Map { idx } => write!(f, "snapshot at index {idx} is not a valid map of this cluster"),
+            Self::Map { idx } => {
+                write!(f, "snapshot at index {idx} is not a valid map of this cluster")
+            }
             Self::Reader { reader } => write!(f, "wrong reader id {reader}"),
         }
     }

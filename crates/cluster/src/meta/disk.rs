@@ -147,17 +147,11 @@ pub enum Fault {
     /// The file does not start like a metadata log.
     NotALog,
     /// The format version is unsupported.
-    Version {
-        found: u16,
-    },
+    Version { found: u16 },
     /// The file belongs to another voter.
-    RaftId {
-        found: RaftId,
-    },
+    RaftId { found: RaftId },
     /// The file belongs to another cluster.
-    Cluster {
-        found: ClusterId,
-    },
+    Cluster { found: ClusterId },
     /// A corrupt frame is followed by valid frames.
     Damaged,
     /// A frame has a valid checksum but cannot be decoded.
@@ -189,7 +183,9 @@ impl fmt::Display for DiskError {
                 )?;
             }
             Fault::RaftId { found } => write!(f, "the log belongs to another voter ({found})")?,
-            Fault::Cluster { found } => write!(f, "the log belongs to another cluster ({:032x})", found.0)?,
+            Fault::Cluster { found } => {
+                write!(f, "the log belongs to another cluster ({:032x})", found.0)?
+            }
             Fault::Damaged => f.write_str("corrupt record followed by valid records")?,
             Fault::Malformed(cause) => write!(f, "{cause}")?,
             Fault::Incoherent { what } => write!(f, "{what}")?,
@@ -335,7 +331,9 @@ fn begin(header: &Header, mut first: Saved) -> Result<(Saved, Option<Arc<Map>>),
             return Err(Fault::Cluster { found: decoded.cluster });
         }
         if !map.membership.is_coherent() || map.term == 0 {
-            return Err(Fault::Incoherent { what: "invalid membership or term in the initial map" });
+            return Err(Fault::Incoherent {
+                what: "invalid membership or term in the initial map",
+            });
         }
         if first.hard.commit < map.idx {
             return Err(Fault::Incoherent { what: "the initial map is beyond the commit index" });

@@ -60,9 +60,7 @@ pub enum Payload {
     /// The no-op entry that a new leader appends first.
     Nothing,
     /// An encoded list of commands, at most [`ENTRY_LEN_MAX`] bytes.
-    Commands {
-        bytes: Bytes,
-    },
+    Commands { bytes: Bytes },
     /// A change of voters and learners. An empty change leaves a joint configuration.
     Membership {
         /// At most [`super::membership::MEMBERS_MAX`] changes.
@@ -149,7 +147,9 @@ pub(super) fn change_to_raft(changes: &[Change]) -> ConfChangeV2 {
 
 fn changes_from_raft(bytes: &[u8]) -> Vec<Change> {
     let mut change = ConfChangeV2::default();
-    change.merge_from_bytes(bytes).expect("membership changes in the log were encoded by this module");
+    change
+        .merge_from_bytes(bytes)
+        .expect("membership changes in the log were encoded by this module");
     let changes = change.get_changes().iter().map(|single| {
         let id = RaftId(single.node_id);
         match single.get_change_type() {

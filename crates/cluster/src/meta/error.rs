@@ -26,10 +26,16 @@ pub enum ProposeError {
 impl fmt::Display for ProposeError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(leader) } => write!(f, "not the metadata leader (the leader is {leader})"),
+            Self::NotLeader { leader: Some(leader) } => {
+                write!(f, "not the metadata leader (the leader is {leader})")
+            }
             Self::NotLeader { leader: None } => f.write_str("no metadata leader is known"),
-            Self::TooLong { len, max } => write!(f, "commands take {len} bytes, more than the entry limit of {max}"),
-            Self::Busy => f.write_str("too many uncommitted entries, or a leadership transfer is in progress; try again"),
+            Self::TooLong { len, max } => {
+                write!(f, "commands take {len} bytes, more than the entry limit of {max}")
+            }
+            Self::Busy => f.write_str(
+                "too many uncommitted entries, or a leadership transfer is in progress; try again",
+            ),
         }
     }
 }
@@ -45,17 +51,19 @@ pub enum TransferError {
         leader: Option<RaftId>,
     },
     /// The target is this node or is not a voter.
-    NotVoter {
-        id: RaftId,
-    },
+    NotVoter { id: RaftId },
 }
 
 impl fmt::Display for TransferError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(leader) } => write!(f, "not the metadata leader (the leader is {leader})"),
+            Self::NotLeader { leader: Some(leader) } => {
+                write!(f, "not the metadata leader (the leader is {leader})")
+            }
             Self::NotLeader { leader: None } => f.write_str("no metadata leader is known"),
-            Self::NotVoter { id } => write!(f, "cannot transfer leadership to {id}: it is this node or is not a voter"),
+            Self::NotVoter { id } => {
+                write!(f, "cannot transfer leadership to {id}: it is this node or is not a voter")
+            }
         }
     }
 }
@@ -77,32 +85,30 @@ pub enum MembershipError {
     Implausible,
     /// The node to promote is not a learner. Only a learner, which already has the log, can become
     /// a voter.
-    NotLearner {
-        id: RaftId,
-    },
+    NotLearner { id: RaftId },
     /// The node is already a learner.
-    AlreadyMember {
-        id: RaftId,
-    },
+    AlreadyMember { id: RaftId },
     /// The node is neither a voter nor a learner.
-    NotMember {
-        id: RaftId,
-    },
+    NotMember { id: RaftId },
     /// The leader must transfer leadership before it is removed or demoted.
     Leader,
     /// The change would exceed the member limit.
-    TooMany {
-        max: usize,
-    },
+    TooMany { max: usize },
 }
 
 impl fmt::Display for MembershipError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::NotLeader { leader: Some(leader) } => write!(f, "not the metadata leader (the leader is {leader})"),
+            Self::NotLeader { leader: Some(leader) } => {
+                write!(f, "not the metadata leader (the leader is {leader})")
+            }
             Self::NotLeader { leader: None } => f.write_str("no metadata leader is known"),
-            Self::Busy => f.write_str("an earlier membership or leadership change is in progress; try again"),
-            Self::Implausible => f.write_str("the membership change is empty, too long, or names a member twice"),
+            Self::Busy => {
+                f.write_str("an earlier membership or leadership change is in progress; try again")
+            }
+            Self::Implausible => {
+                f.write_str("the membership change is empty, too long, or names a member twice")
+            }
             Self::NotLearner { id } => write!(f, "{id} is not a learner"),
             Self::AlreadyMember { id } => write!(f, "{id} is already a learner"),
             Self::NotMember { id } => write!(f, "{id} is not a voter or learner"),

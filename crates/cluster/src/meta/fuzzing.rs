@@ -202,7 +202,8 @@ fn write(log: &mut MetaLog, out: &mut MetaOut, file: &mut Vec<u8>) {
             Persist::Append(saved) => disk::append(&saved, file),
             Persist::Replace(saved) => *file = disk::file(&header, &saved),
         }
-        let recovered = disk::recover(file, Expected::default()).expect("a written file can be recovered");
+        let recovered =
+            disk::recover(file, Expected::default()).expect("a written file can be recovered");
         assert_eq!(recovered.len, file.len(), "the whole file is valid");
         log.persisted(out);
     }
@@ -310,7 +311,8 @@ pub fn exercise_file(data: &[u8]) -> bool {
     let Ok(recovered) = disk::recover(&file, Expected::default()) else { return false };
     assert!(recovered.len <= file.len(), "the valid prefix lies within the file");
     let again = disk::file(&recovered.header, &recovered.saved);
-    let again = disk::recover(&again, Expected::default()).expect("a rewritten file can be recovered");
+    let again =
+        disk::recover(&again, Expected::default()).expect("a rewritten file can be recovered");
     assert_eq!(again.saved, recovered.saved, "rewriting a file preserves its state");
     let mut log = MetaLog::recover(1, &recovered);
     let (mut out, mut file) = (MetaOut::default(), Vec::new());

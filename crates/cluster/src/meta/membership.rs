@@ -38,17 +38,11 @@ impl Decode for RaftId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Promotes a learner to voter.
-    AddVoter {
-        id: RaftId,
-    },
+    AddVoter { id: RaftId },
     /// Adds a learner, or demotes a voter to learner.
-    AddLearner {
-        id: RaftId,
-    },
+    AddLearner { id: RaftId },
     /// Permanently removes a voter or learner.
-    Remove {
-        id: RaftId,
-    },
+    Remove { id: RaftId },
 }
 
 encoded_enum!(Change, "membership change" {

@@ -83,9 +83,7 @@ pub enum Body {
         commit_term: u64,
     },
     /// The leader's snapshot, for a follower that is too far behind.
-    Snapshot {
-        snapshot: SavedMap,
-    },
+    Snapshot { snapshot: SavedMap },
     /// A heartbeat from the leader.
     Heartbeat {
         /// The commit index, limited to the entries that the follower has.
@@ -103,9 +101,7 @@ pub enum Body {
     /// The leader asks the recipient to start an election and take over.
     TimeoutNow,
     /// A follower requests a read index.
-    ReadRequest {
-        read: ReadContext,
-    },
+    ReadRequest { read: ReadContext },
     /// The leader's reply to a read request.
     ReadAnswer {
         /// The commit index at the time of the request.

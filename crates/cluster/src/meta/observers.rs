@@ -41,9 +41,7 @@ pub fn commands(bytes: &[u8]) -> Result<Vec<Command>, Malformed> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Observed {
     /// The entry was next in sequence and has been applied.
-    Applied {
-        commands: Vec<Command>,
-    },
+    Applied { commands: Vec<Command> },
     /// The map already includes the entry.
     Known,
     /// Earlier entries are missing. The observer must request the entries after `have`, or a
@@ -123,7 +121,13 @@ impl History {
         let len: usize = self.entries.iter().map(|entry| entry.bytes.len()).sum();
         assert_eq!(len, self.len, "the byte count must match the entries");
         let idxs: Vec<u64> = self.entries.iter().map(|entry| entry.idx.0).collect();
-        assert!(idxs.windows(2).all(|pair| pair[0] + 1 == pair[1]), "the history must have no gaps");
-        assert!(idxs.last().is_none_or(|&last| last == map.idx.0), "the history must end at the map's index");
+        assert!(
+            idxs.windows(2).all(|pair| pair[0] + 1 == pair[1]),
+            "the history must have no gaps"
+        );
+        assert!(
+            idxs.last().is_none_or(|&last| last == map.idx.0),
+            "the history must end at the map's index"
+        );
     }
 }

@@ -128,7 +128,8 @@ impl MetaLog {
     fn finish(&mut self, mut ready: Ready, out: &mut MetaOut) {
         if !ready.snapshot().is_empty() {
             let saved = SavedMap::from_raft(ready.snapshot().clone());
-            let map = self.received.take().expect("the snapshot came from the message just stepped");
+            let map =
+                self.received.take().expect("the snapshot came from the message just stepped");
             self.raw.mut_store().install(&saved, map);
             self.history.clear();
             out.is_map_replaced = true;
@@ -157,7 +158,8 @@ impl MetaLog {
         for entry in entries {
             let LogEntry { idx, term, payload } = LogEntry::from_raft(&entry);
             let bytes = payload.commands();
-            let commands = commands(&bytes).expect("entries are validated before they are appended");
+            let commands =
+                commands(&bytes).expect("entries are validated before they are appended");
             let committed = Committed { idx: MapIdx(idx), term, bytes };
             let map = &mut self.raw.mut_store().map;
             Arc::make_mut(map).apply(committed.idx, term, &commands);

@@ -130,7 +130,11 @@ impl Store {
         assert!(idxs.eq(self.base.0 + 1..=self.last()), "entries must be contiguous");
         assert!(self.base.0 <= self.map.idx.0, "unapplied entries must be kept");
         assert!(self.map.idx.0 <= self.last(), "the applied index must not exceed the last index");
-        assert_eq!(self.len, self.entries.iter().map(cost).sum::<usize>(), "the byte count must match the entries");
+        assert_eq!(
+            self.len,
+            self.entries.iter().map(cost).sum::<usize>(),
+            "the byte count must match the entries"
+        );
     }
 }
 

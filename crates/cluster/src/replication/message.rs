@@ -371,7 +371,8 @@ mod tests {
             (Body::GaveUp { sid: 2 }, form::ANY),
         ];
         for (body, form) in bodies {
-            let message = Message { slot: Slot::new(16_383).expect("16383 is the last valid slot"), body };
+            let message =
+                Message { slot: Slot::new(16_383).expect("16383 is the last valid slot"), body };
             let bytes = message.to_bytes();
             assert_eq!((Message::from_bytes(&bytes), bytes[0]), (Ok(message), form));
             for len in 0..bytes.len() {

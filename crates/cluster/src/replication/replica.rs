@@ -11,9 +11,16 @@ use crate::map::FILLING_MAX;
 use crate::replication::message::Position;
 use crate::testing::mutants::{Rule, without};
 
-const _: () = assert!(std::mem::offset_of!(Replica, sid) <= 64, "the fields for reads fit in one cache line");
-const _: () = assert!(std::mem::offset_of!(Replica, auth_ver) <= 128, "the fields for writes fit in two cache lines");
-const _: () = assert!(std::mem::offset_of!(Primary, transfers) <= 128, "the fields for writes fit in two cache lines");
+const _: () =
+    assert!(std::mem::offset_of!(Replica, sid) <= 64, "the fields for reads fit in one cache line");
+const _: () = assert!(
+    std::mem::offset_of!(Replica, auth_ver) <= 128,
+    "the fields for writes fit in two cache lines"
+);
+const _: () = assert!(
+    std::mem::offset_of!(Primary, transfers) <= 128,
+    "the fields for writes fit in two cache lines"
+);
 
 /// A member's role for a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -17,7 +17,8 @@ fn table() -> Table {
         owners
     };
     let groups = vec![owners([0, 1]), owners([1, 0])];
-    Table::new(3, groups, (0..SLOTS).map(|slot| slot % 2).collect()).expect("the table is consistent")
+    Table::new(3, groups, (0..SLOTS).map(|slot| slot % 2).collect())
+        .expect("the table is consistent")
 }
 
 fn slot(number: u16) -> Slot {
@@ -37,7 +38,11 @@ fn the_primary_is_asked_first_then_its_backup_then_anybody() {
     let mut call = Call::new(Effect::Read, WITHIN);
     assert_eq!(call.target(&table, slot(7), |node| node != NodeIdx(1)), Some(NodeIdx(0)));
     assert_eq!(call.target(&table, slot(7), |node| node == NodeIdx(2)), Some(NodeIdx(2)));
-    assert_eq!(call.target(&table, slot(7), |_| false), Some(NodeIdx(1)), "the primary may have recovered");
+    assert_eq!(
+        call.target(&table, slot(7), |_| false),
+        Some(NodeIdx(1)),
+        "the primary may have recovered"
+    );
     assert_eq!(call.target(&Table::unknown(0), slot(7), |_| true), None);
 }
 
@@ -56,7 +61,11 @@ fn a_key_that_is_spread_is_asked_for_anywhere_for_a_while() {
         let next = call.judge(Heard::NotAsked, (node, &table), || (Duration::ZERO, 1), &budget);
         assert!(matches!(next, Next::Again { .. }), "{next:?}");
         let second = if expected == 1 { 0 } else { 1 };
-        assert_eq!(call.target(&table, slot(7), |_| true), Some(NodeIdx(second)), "retries use the normal order");
+        assert_eq!(
+            call.target(&table, slot(7), |_| true),
+            Some(NodeIdx(second)),
+            "retries use the normal order"
+        );
     }
 }
 

@@ -53,8 +53,11 @@ pub(super) fn cluster<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
     if !call.session.is_cluster_view {
         return Err(NOT_HERE);
     }
-    let view =
-        call.node.newest.get().ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
+    let view = call
+        .node
+        .newest
+        .get()
+        .ok_or(Failure::text("CLUSTERDOWN this node has not joined a cluster yet"))?;
     let sub = call.args.get(1).to_ascii_lowercase();
     match sub.as_slice() {
         b"slots" => slots(&view, &mut call.reply()),

@@ -323,7 +323,11 @@ pub fn refusal_of_access(
             scheme.eq_ignore_ascii_case(b"bearer ") && node.passwords.accept(token.trim_ascii())
         });
         if !is_right {
-            return deny(401, "unauthorized", "missing or wrong password: send it as Authorization: Bearer");
+            return deny(
+                401,
+                "unauthorized",
+                "missing or wrong password: send it as Authorization: Bearer",
+            );
         }
     }
     None

@@ -202,7 +202,9 @@ pub(super) fn add<C: ShardLocks>(
     })?;
     Ok(sum.map(|sum| match outcome {
         Outcome::Put { version, .. } => (sum, version),
-        Outcome::Kept | Outcome::Touched | Outcome::Deleted => unreachable!("a computed sum is always stored"),
+        Outcome::Kept | Outcome::Touched | Outcome::Deleted => {
+            unreachable!("a computed sum is always stored")
+        }
     }))
 }
 

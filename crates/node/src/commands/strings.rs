@@ -374,7 +374,9 @@ fn put_pairs<C: ShardLocks>(call: &mut Call<'_, '_, C>) -> Done {
             return Err(if pair == 0 {
                 Failure(why)
             } else {
-                Failure::owned(format!("INDOUBT {pair} of {pairs} keys were written before this error: {why}"))
+                Failure::owned(format!(
+                    "INDOUBT {pair} of {pairs} keys were written before this error: {why}"
+                ))
             });
         }
     }

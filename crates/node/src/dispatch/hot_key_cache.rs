@@ -168,17 +168,21 @@ mod tests {
         borrowed.lent(Ticket(4), LOAN, b"another's");
         borrowed.lent(Ticket(3), LOAN, b"v");
         assert_eq!(look(&mut borrowed, 200, "GET k"), Err(b"v".to_vec()));
-        assert_eq!(look(&mut borrowed, 200, "GET other"), Ok(false), "only an identical request hits");
-        assert_eq!(look(&mut borrowed, 3000, "GET k"), Ok(true), "the lease is renewed before it expires");
+        assert_eq!(
+            look(&mut borrowed, 200, "GET other"),
+            Ok(false),
+            "only an identical request hits"
+        );
+        assert_eq!(
+            look(&mut borrowed, 3000, "GET k"),
+            Ok(true),
+            "the lease is renewed before it expires"
+        );
         borrowed.asked(7, Ticket(5), at(3000));
         assert_eq!(look(&mut borrowed, 5008, "GET k"), Err(b"v".to_vec()));
         assert_eq!(look(&mut borrowed, 5009, "GET k"), Ok(false), "the lease has expired");
         borrowed.lent(Ticket(5), LOAN, b"w");
         assert_eq!(look(&mut borrowed, 5010, "GET k"), Err(b"w".to_vec()));
-        assert_eq!(
-            look(&mut borrowed, 1_000_000, "GET k"),
-            Ok(false),
-            "the key is no longer hot"
-        );
+        assert_eq!(look(&mut borrowed, 1_000_000, "GET k"), Ok(false), "the key is no longer hot");
     }
 }

@@ -57,7 +57,8 @@ pub(crate) struct Place {
     may_write: bool,
 }
 
-const _: () = assert!(size_of::<Option<Place>>() == 16, "every request contains one, so it must stay small");
+const _: () =
+    assert!(size_of::<Option<Place>>() == 16, "every request contains one, so it must stay small");
 
 impl Place {
     #[inline(always)]

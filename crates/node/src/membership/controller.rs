@@ -92,9 +92,7 @@ pub enum Dialled {
     /// The connection was refused, so the process is gone.
     Refused,
     /// A process replied with its nonce.
-    Answered {
-        nonce: u128,
-    },
+    Answered { nonce: u128 },
     /// No reply arrived in time.
     Silent,
 }
@@ -109,23 +107,14 @@ pub enum Input {
         is_short: bool,
     },
     /// A control message was received.
-    Received {
-        from: Sender,
-        control: Control,
-    },
+    Received { from: Sender, control: Control },
     /// A member sent a replication message, which shows that it is alive.
-    Heard {
-        from: Member,
-    },
+    Heard { from: Member },
     /// The connection to a member was reset and the reconnect was refused, so its process is gone.
-    Refused {
-        member: Member,
-    },
+    Refused { member: Member },
     /// The process at a member's address closed the connection immediately, so it may be a
     /// different process.
-    SentAway {
-        member: Member,
-    },
+    SentAway { member: Member },
     /// A probe requested by [`Output::Dial`] has finished.
     Dialled {
         /// The member whose address was probed.
@@ -138,9 +127,7 @@ pub enum Input {
     /// The last [`Output::Persist`] is durable.
     Persisted,
     /// Every shard has applied the map with this index.
-    Applied {
-        idx: MapIdx,
-    },
+    Applied { idx: MapIdx },
     /// Metadata changes proposed by the shards.
     Propose {
         /// The proposals, each with its slots.
@@ -149,58 +136,37 @@ pub enum Input {
         as_of: MapIdx,
     },
     /// A recalled process has agreed to join and has no metadata log.
-    Followed {
-        node: NodeId,
-    },
+    Followed { node: NodeId },
     /// An operator declares the quorum permanently lost and makes this node the only voter.
     TakeOver,
     /// The load of this node's slots.
-    Load {
-        report: Box<LoadReport>,
-    },
+    Load { report: Box<LoadReport> },
     /// An operator command.
-    Operate {
-        command: Command,
-    },
+    Operate { command: Command },
 }
 
 /// An action requested by the [`Controller`].
 #[derive(Debug)]
 pub enum Output {
     /// Send a control message.
-    Send {
-        to: To,
-        control: Control,
-    },
+    Send { to: To, control: Control },
     /// Apply this view to every shard, then report [`Input::Applied`].
-    Publish {
-        view: Arc<View>,
-    },
+    Publish { view: Arc<View> },
     /// Pass a migration order from the metadata leader to this node's shards.
-    Wish {
-        wish: MigrationOrder,
-    },
+    Wish { wish: MigrationOrder },
     /// Probe a member's registered address on a new connection.
-    Dial {
-        member: Member,
-    },
+    Dial { member: Member },
     /// Send a recall to the registered address of a missing node.
-    Call {
-        node: NodeId,
-    },
+    Call { node: NodeId },
     /// Write and sync the metadata log, then report [`Input::Persisted`].
-    Persist {
-        persist: Persist,
-    },
+    Persist { persist: Persist },
     /// The cluster has declared this incarnation dead. The process must drop all its state and
     /// register again.
     Superseded,
     /// Another live process has this node's name, so this process must exit.
     NameTaken,
     /// A peer violated the protocol, and its connections must be closed.
-    Misbehaved {
-        from: Sender,
-    },
+    Misbehaved { from: Sender },
 }
 
 /// The control plane of one node.

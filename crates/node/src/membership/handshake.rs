@@ -119,7 +119,9 @@ pub enum Unproven {
 impl fmt::Display for Unproven {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NoNode => "the address is not a Ringhold peer port: is this the node's --peer address?",
+            Self::NoNode => {
+                "the address is not a Ringhold peer port: is this the node's --peer address?"
+            }
             Self::WrongSecret => {
                 "the cluster secret does not match: start all nodes of a cluster with the same \
                  --secret-file"

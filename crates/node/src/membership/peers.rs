@@ -137,19 +137,11 @@ pub enum PeerOut {
         address: Arc<str>,
     },
     /// Send a frame on a connection.
-    Send {
-        connection: u64,
-        frame: Vec<u8>,
-    },
+    Send { connection: u64, frame: Vec<u8> },
     /// Close a connection.
-    Close {
-        connection: u64,
-    },
+    Close { connection: u64 },
     /// A control message was received.
-    Control {
-        from: Sender,
-        control: Control,
-    },
+    Control { from: Sender, control: Control },
     /// Replication messages were received from a member.
     Data {
         from: Member,
@@ -157,55 +149,28 @@ pub enum PeerOut {
         messages: Vec<Message>,
     },
     /// A member sent a frame to be relayed to another member. Pass it to [`Peers::pass_on`].
-    PassOn {
-        to: Member,
-        frame: Vec<u8>,
-    },
+    PassOn { to: Member, frame: Vec<u8> },
     /// A member sent a [`crate::forward_frame`] frame.
-    Request {
-        from: Member,
-        frame: Vec<u8>,
-    },
+    Request { from: Member, frame: Vec<u8> },
     /// These [`crate::forward_frame`] frames were not sent and never will be.
-    Unsent {
-        to: Member,
-        frames: Vec<Vec<u8>>,
-    },
+    Unsent { to: Member, frames: Vec<Vec<u8>> },
     /// A request connection ended. All unanswered requests to this member may or may not have
     /// arrived.
-    Lost {
-        to: Member,
-    },
+    Lost { to: Member },
     /// An outbound connection to a member is open and its queue has been flushed.
-    ChannelOpen {
-        to: Member,
-        lane: Lane,
-        connection: u64,
-    },
+    ChannelOpen { to: Member, lane: Lane, connection: u64 },
     /// From now on, this inbound connection carries only replication messages.
-    SlotsOpen {
-        connection: u64,
-        from: Member,
-    },
+    SlotsOpen { connection: u64, from: Member },
     /// From now on, this inbound connection carries only [`crate::forward_frame`] frames.
-    RequestsOpen {
-        connection: u64,
-        from: Member,
-    },
+    RequestsOpen { connection: u64, from: Member },
     /// A connection to a member was refused, so its process is gone.
-    Refused {
-        member: Member,
-    },
+    Refused { member: Member },
     /// The process at a member's address closed the connection immediately, so it may be a
     /// different process.
-    SentAway {
-        member: Member,
-    },
+    SentAway { member: Member },
     /// A replication connection to a member was re-established. Messages that were in flight are
     /// lost.
-    Reopened {
-        member: Member,
-    },
+    Reopened { member: Member },
     /// A probe has finished.
     Dialled {
         /// The member whose address was probed.
@@ -219,15 +184,10 @@ pub enum PeerOut {
         version: u8,
     },
     /// A recalled process has agreed to join.
-    Followed {
-        node: NodeId,
-    },
+    Followed { node: NodeId },
     /// A cluster recalls the node at this process's address. The recall is pending until the
     /// connection closes.
-    Called {
-        connection: u64,
-        call: Call,
-    },
+    Called { connection: u64, call: Call },
 }
 
 /// The peer connections of one node. The caller assigns ids below `dialled_from` to inbound

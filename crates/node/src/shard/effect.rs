@@ -273,21 +273,11 @@ pub enum Effect<'a> {
         value: &'a [u8],
     },
     /// Sets an entry's deadlines.
-    Touch {
-        namespace: NamespaceId,
-        key: &'a [u8],
-        deadlines: Deadlines,
-    },
+    Touch { namespace: NamespaceId, key: &'a [u8], deadlines: Deadlines },
     /// A client deleted the key, whether or not it had an entry.
-    Delete {
-        namespace: NamespaceId,
-        key: &'a [u8],
-    },
+    Delete { namespace: NamespaceId, key: &'a [u8] },
     /// The entry expired or was evicted.
-    Remove {
-        namespace: NamespaceId,
-        key: &'a [u8],
-    },
+    Remove { namespace: NamespaceId, key: &'a [u8] },
     /// Grants the fill lease for a key.
     Lease {
         namespace: NamespaceId,
@@ -296,9 +286,7 @@ pub enum Effect<'a> {
         grant: Grant,
     },
     /// Removes all entries of the slot in one namespace.
-    Clear {
-        namespace: NamespaceId,
-    },
+    Clear { namespace: NamespaceId },
     /// A size hint for the transfer that the following entries belong to. It only affects the size
     /// of the slot's hash table.
     Reserve {

@@ -87,7 +87,10 @@ impl Cluster {
                 assert!(!owners[..idx].contains(owner), "owners must be distinct");
                 *zones.entry(&member.zone).or_insert(0) += 1;
             }
-            assert!(zones.values().all(|&count| count <= per_zone), "per-zone limit exceeded: {self:?}");
+            assert!(
+                zones.values().all(|&count| count <= per_zone),
+                "per-zone limit exceeded: {self:?}"
+            );
         }
         let [held, led] = self.loads(&placement.owners);
         let shares = self.shares().into_iter().zip(self.primary_shares());

@@ -184,7 +184,11 @@ fn check_one(before: &Cluster, placed: &Placement) {
     assert!(placed.copies.min <= copies, "{:?}, optimum {copies}: {before}", placed.copies);
     // Allow one extra move, because shares are rounded before the search for augmenting paths.
     let made = placed.copies.made;
-    assert!(copies <= made && made <= copies + 1, "{:?}, optimum {copies}: {before}", placed.copies);
+    assert!(
+        copies <= made && made <= copies + 1,
+        "{:?}, optimum {copies}: {before}",
+        placed.copies
+    );
     let primaries = primaries_min(before, placed);
     assert_eq!(placed.primaries.made, primaries, "{before}");
 }

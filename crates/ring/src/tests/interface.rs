@@ -99,7 +99,10 @@ fn a_ring_keeps_keys_where_they_are_when_other_nodes_leave() {
         ring.add_node(name, 1.0, name).expect("valid node");
     }
     let names = |ring: &Ring, slot: Slot| -> Vec<String> {
-        ring.owners_of(slot).iter().map(|&node| ring.name(node).expect("valid node index").into()).collect()
+        ring.owners_of(slot)
+            .iter()
+            .map(|&node| ring.name(node).expect("valid node index").into())
+            .collect()
     };
     let before: Vec<Vec<String>> = Slot::all().map(|slot| names(&ring, slot)).collect();
     let plan = ring.remove_node("b").expect("the node exists");

@@ -58,7 +58,11 @@ fn a_change_of_a_large_ring_moves_at_most_1_05_of_the_minimum() {
         let added = cluster.add(draw(&mut prng, shape, nodes));
         for placed in [removed, added] {
             let (made, min) = (placed.copies.made, placed.copies.min);
-            assert!(made * 100 <= min * 105, "{:?} with {nodes} nodes in {zones} zones", placed.copies);
+            assert!(
+                made * 100 <= min * 105,
+                "{:?} with {nodes} nodes in {zones} zones",
+                placed.copies
+            );
             // The lower bound ignores that only an owner can become primary.
             let (made, min) = (placed.primaries.made, placed.primaries.min);
             assert!(made * 100 <= min * 110 + 100, "{:?} with {nodes} nodes", placed.primaries);
@@ -93,7 +97,8 @@ fn a_thousand_changes_of_weights_and_zones_keep_the_contract() {
     let mut cluster = Cluster::new(1024, 3);
     for idx in 0..1000 {
         let nodes = cluster.members.len() as u64;
-        let any = |prng: &mut Prng| usize::try_from(prng.below(nodes)).expect("index fits in usize");
+        let any =
+            |prng: &mut Prng| usize::try_from(prng.below(nodes)).expect("index fits in usize");
         let newcomer = draw(&mut prng, (0, 5, 1000, 0), idx);
         if nodes < 3 || (nodes < 20 && prng.chance(1, 3)) {
             cluster.add(newcomer);
@@ -123,7 +128,10 @@ fn the_order_of_the_list_of_nodes_does_not_show() {
         // Node `order[idx]` of the original list becomes node `idx` of the shuffled list.
         let mut order: Vec<usize> = (0..cluster.members.len()).collect();
         for last in (1..order.len()).rev() {
-            order.swap(last, usize::try_from(prng.below(last as u64 + 1)).expect("index fits in usize"));
+            order.swap(
+                last,
+                usize::try_from(prng.below(last as u64 + 1)).expect("index fits in usize"),
+            );
         }
         let turned = |owners: &Owners| -> Owners {
             let place = |node: &NodeIdx| order.iter().position(|&old| old == node.index());
@@ -133,7 +141,10 @@ fn the_order_of_the_list_of_nodes_does_not_show() {
         other.members = order.iter().map(|&idx| cluster.members[idx].clone()).collect();
         other.owners = cluster.owners.iter().map(turned).collect();
         let expected: Vec<Owners> = placed.owners.iter().map(turned).collect();
-        assert!(other.place(&[]).owners == expected, "the owners should be the same after renumbering");
+        assert!(
+            other.place(&[]).owners == expected,
+            "the owners should be the same after renumbering"
+        );
     }
 }
 

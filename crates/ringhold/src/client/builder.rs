@@ -291,7 +291,8 @@ impl ClientBuilder {
         if is_sendable(address) && password.is_none_or(is_sendable) {
             return Ok(Link::new(address, password));
         }
-        let why = "the address or the password contains a character that is not printable ASCII".to_owned();
+        let why = "the address or the password contains a character that is not printable ASCII"
+            .to_owned();
         Err(Tried { node: node.to_owned(), why })
     }
 

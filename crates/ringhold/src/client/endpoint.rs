@@ -87,7 +87,8 @@ impl Link {
             Language::Http { .. } => why,
             Language::Resp { .. } => {
                 let address = &lane.authority;
-                format!("cannot reach RESP at {address}, which Transport::Resp requires: {why}").into()
+                format!("cannot reach RESP at {address}, which Transport::Resp requires: {why}")
+                    .into()
             }
         })
     }

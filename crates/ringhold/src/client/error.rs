@@ -97,7 +97,10 @@ impl fmt::Display for ClientError {
             }
             Self::Refused(Problem { code, detail, .. }) => write!(f, "refused: {code}: {detail}"),
             Self::Unknown { node, why } => {
-                write!(f, "the write may or may not have been applied: no result from {node}: {why}")
+                write!(
+                    f,
+                    "the write may or may not have been applied: no result from {node}: {why}"
+                )
             }
             Self::TimedOut { after } => write!(f, "timed out after {after:?}"),
             Self::Value { why } => write!(f, "invalid value: {why}"),

@@ -133,6 +133,8 @@ impl Servers {
     /// Panics if the list is empty.
     #[must_use]
     pub fn at(&self, key: impl AsRef<[u8]>) -> &Client {
-        self.clients.get(self.placed.node_of(key.as_ref())).expect("the server list must not be empty")
+        self.clients
+            .get(self.placed.node_of(key.as_ref()))
+            .expect("the server list must not be empty")
     }
 }

@@ -92,10 +92,10 @@ pub(crate) fn words(map: &Map, decision: &Decision) -> String {
         let (most, len) = (amount(*cause, refused.level), ByteSize(refused.len));
         match refused.means {
             Means::Nothing => None,
-            Means::HandOvers => Some(format!("Without moving any data, the maximum would have been {most}.")),
-            Means::Copies => {
-                Some(format!("Also moving {len} of data would have left {most}."))
+            Means::HandOvers => {
+                Some(format!("Without moving any data, the maximum would have been {most}."))
             }
+            Means::Copies => Some(format!("Also moving {len} of data would have left {most}.")),
             Means::Clients => Some(format!(
                 "The node forwards requests to other nodes: with clients that use all nodes or \
                  route by key, it would have {most}."

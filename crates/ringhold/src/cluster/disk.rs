@@ -139,7 +139,9 @@ impl DataDir {
     fn write(&self, file: &mut Option<File>, write: Write) -> io::Result<()> {
         match write {
             Write::Append(bytes) => {
-                let file = file.as_mut().ok_or_else(|| io::Error::other("cannot append before the log is created"))?;
+                let file = file
+                    .as_mut()
+                    .ok_or_else(|| io::Error::other("cannot append before the log is created"))?;
                 file.write_all(&bytes)?;
                 file.sync_data()
             }

@@ -217,7 +217,11 @@ mod tests {
             settings: Settings::STANDARD,
             slots: SLOTS,
         };
-        Map::founded(founding, NodeName::new("a").expect("the name is valid"), Announcement::of(1, 1, "a:1"))
+        Map::founded(
+            founding,
+            NodeName::new("a").expect("the name is valid"),
+            Announcement::of(1, 1, "a:1"),
+        )
     }
 
     /// Applies a command and records the resulting events.

@@ -284,7 +284,10 @@ impl MemberStatus {
     }
 
     /// Reports a notice to the operator, subject to the rate limit.
-    #[expect(clippy::needless_pass_by_value, reason = "callers build the notice just for this call")]
+    #[expect(
+        clippy::needless_pass_by_value,
+        reason = "callers build the notice just for this call"
+    )]
     pub(super) fn note(&self, now: Instant, notice: Notice) {
         if self.told.lock().note(now, &notice) {
             self.events.lock().add_notice(&notice);
@@ -396,7 +399,10 @@ mod tests {
         board.note_violation(start, "b".to_owned());
         let told = || board.await_notice();
         assert!(matches!(told(), Some(Notice::CopyVoided { slot: 7, check: "A1" })));
-        assert!(matches!(told(), Some(Notice::Misbehaved { .. })), "each kind has its own rate limit");
+        assert!(
+            matches!(told(), Some(Notice::Misbehaved { .. })),
+            "each kind has its own rate limit"
+        );
         board.note_voided(start.after(RARE_EVERY), slot(9), "A5");
         assert!(matches!(told(), Some(Notice::CopyVoided { slot: 9, check: "A5" })));
         assert_eq!((board.voided_copies(), board.violations()), (3, 1));

@@ -187,7 +187,10 @@ mod tests {
             }
             let passed = now.since(Instant(0)).as_micros();
             let allowed = u128::from(rate) * passed / 1_000_000;
-            assert!(sent <= allowed + 20_001, "sent {sent} of {allowed} allowed bytes at {rate} bytes/s");
+            assert!(
+                sent <= allowed + 20_001,
+                "sent {sent} of {allowed} allowed bytes at {rate} bytes/s"
+            );
             if rate < 1 << 30 {
                 assert!(
                     (sent + 1) * 5 >= allowed * 4,

@@ -253,7 +253,11 @@ impl State {
     }
 
     pub(super) fn not_allowed(&self, path: &str) -> Reply {
-        let mut reply = self.problem(405, "method-not-allowed", "this path does not support the method: see the Allow header");
+        let mut reply = self.problem(
+            405,
+            "method-not-allowed",
+            "this path does not support the method: see the Allow header",
+        );
         if let Ok(allow) = HeaderValue::from_str(&allowed(path)) {
             reply.headers_mut().insert(ALLOW, allow);
         }

@@ -147,7 +147,11 @@ fn blocks_never_overlap_and_free_memory_is_bounded() {
         let warm = state.warm;
         assert!(warm <= WARM_MAX, "{warm} bytes of free blocks are resident");
         if step % 100 == 0 {
-            assert_eq!(warm_spares(&state), state.spare_warm, "the count of resident spare chunks is correct");
+            assert_eq!(
+                warm_spares(&state),
+                state.spare_warm,
+                "the count of resident spare chunks is correct"
+            );
             assert!(state.spare_warm <= SPARE_WARM_MAX);
         }
     }
@@ -240,7 +244,10 @@ fn memory_that_the_system_zeroes_or_moves_is_not_touched() {
     let grown = resident();
     // SAFETY: the block was reallocated to this length.
     unsafe { BlockAllocator.dealloc(start, layout(2 * LEN)) };
-    assert!(zeroed < before + LEN / 2, "{before} bytes resident before, {zeroed} after alloc_zeroed");
+    assert!(
+        zeroed < before + LEN / 2,
+        "{before} bytes resident before, {zeroed} after alloc_zeroed"
+    );
     assert!(grown < before + LEN / 2, "{before} bytes resident before, {grown} after realloc");
 }
 
@@ -295,7 +302,8 @@ fn wants_huge(address: usize) -> bool {
         Some((start?..end?).contains(&address))
     };
     let mut lines = maps.lines().skip_while(|line| has_it(line) != Some(true));
-    let flags = lines.find_map(|line| line.strip_prefix("VmFlags:")).expect("the address is mapped");
+    let flags =
+        lines.find_map(|line| line.strip_prefix("VmFlags:")).expect("the address is mapped");
     flags.split(' ').any(|flag| flag == "hg")
 }
 
@@ -324,7 +332,10 @@ fn a_chunk_that_has_lost_memory_is_a_huge_page_again_once_it_stays_full() {
         assert_eq!(all.give(last, true), None);
     };
     lose(&mut all);
-    assert!(!(0..3).any(|_| is_mended(&mut all)), "a huge page would make the released block resident again");
+    assert!(
+        !(0..3).any(|_| is_mended(&mut all)),
+        "a huge page would make the released block resident again"
+    );
     assert_eq!(all.take(class), Some(last));
     lose(&mut all);
     assert_eq!(all.take(class), Some(last));

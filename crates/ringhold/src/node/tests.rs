@@ -19,13 +19,16 @@ fn allocations(
     let shared = Arc::new(shared(&settings, state.expect("random bytes are available")));
     let bound = bind(&ListenAddress::loopback(0), 1).expect("a port is free");
     let ListenAddress::Tcp(address) = bound.address else { panic!("the address is a TCP address") };
-    let (control, control_thread) = Control::start(Arc::clone(&shared)).expect("the control thread starts");
+    let (control, control_thread) =
+        Control::start(Arc::clone(&shared)).expect("the control thread starts");
     let poll = Poll::new().expect("an event queue is available");
     let mailbox = Arc::new(Mailbox::new(&poll).expect("a waker is available"));
     let listeners = bound.sockets.into_iter().map(|socket| (socket, speaks)).collect();
     let doors = (Arc::clone(&mailbox), control);
-    let worker = Worker::new(0, poll, listeners, doors, shared).expect("the worker registers its listeners");
-    let clients = (0..clients).map(|_| TcpStream::connect(address).expect("the worker is listening"));
+    let worker =
+        Worker::new(0, poll, listeners, doors, shared).expect("the worker registers its listeners");
+    let clients =
+        (0..clients).map(|_| TcpStream::connect(address).expect("the worker is listening"));
     let mut clients: Vec<TcpStream> = clients.collect();
     for client in &mut clients {
         client.set_read_timeout(Some(Duration::from_secs(60))).expect("the timeout is valid");

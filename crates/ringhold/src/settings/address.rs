@@ -48,13 +48,15 @@ impl FromStr for ListenAddress {
             }
             return Ok(Self::Unix(PathBuf::from(path)));
         }
-        let valid =
-            "expected ADDRESS:PORT, such as 127.0.0.1:7380, [::1]:7380 or 0.0.0.0:7380, or \
+        let valid = "expected ADDRESS:PORT, such as 127.0.0.1:7380, [::1]:7380 or 0.0.0.0:7380, or \
              unix:PATH";
         let mut found = text
             .to_socket_addrs()
             .map_err(|error| format!("invalid address `{text}` ({error}): {valid}"))?;
-        found.next().map(Self::Tcp).ok_or_else(|| format!("`{text}` does not resolve to any address: {valid}"))
+        found
+            .next()
+            .map(Self::Tcp)
+            .ok_or_else(|| format!("`{text}` does not resolve to any address: {valid}"))
     }
 }
 

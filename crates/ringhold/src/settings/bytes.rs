@@ -45,8 +45,10 @@ impl FromStr for ByteCount {
             .and_then(|(number, shift)| number.checked_mul(1 << shift))
             .map(Self)
             .ok_or_else(|| {
-                format!("invalid size `{text}`: expected a size such as 512MiB or 2GiB, or a number \
-                     of bytes")
+                format!(
+                    "invalid size `{text}`: expected a size such as 512MiB or 2GiB, or a number \
+                     of bytes"
+                )
             })
     }
 }

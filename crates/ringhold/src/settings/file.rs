@@ -190,7 +190,9 @@ fn switch<'de, D: Deserializer<'de>>(from: D) -> Result<Option<bool>, D::Error> 
 /// Deserializes a float or an integer.
 fn number<'de, D: Deserializer<'de>>(from: D) -> Result<Option<f64>, D::Error> {
     let without_point = |value: &Value| i32::try_from(value.as_integer()?).ok().map(f64::from);
-    read(from, "a number, such as 1 or 0.5", |value| value.as_float().or_else(|| without_point(value)))
+    read(from, "a number, such as 1 or 0.5", |value| {
+        value.as_float().or_else(|| without_point(value))
+    })
 }
 
 /// Deserializes an integer.
@@ -208,7 +210,8 @@ fn count<'de, D: Deserializer<'de>, T: TryFrom<i64>>(from: D) -> Result<Option<T
 /// Deserializes a replica count.
 fn copies<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u8>, D::Error> {
     let Some(number) = whole(from)? else { return Ok(None) };
-    let invalid = |_| D::Error::custom(format!("must be between 1 and {REPLICAS_MAX}, got {number}"));
+    let invalid =
+        |_| D::Error::custom(format!("must be between 1 and {REPLICAS_MAX}, got {number}"));
     u8::try_from(number).map(Some).map_err(invalid)
 }
 
@@ -242,12 +245,7 @@ impl fmt::Display for FileError {
                 write!(f, "cannot read the configuration file {}: {source}", path.display())
             }
             Self::Invalid { path, reason } => {
-                write!(
-                    f,
-                    "invalid configuration file {}: {}",
-                    path.display(),
-                    reason.trim_end()
-                )
+                write!(f, "invalid configuration file {}: {}", path.display(), reason.trim_end())
             }
         }
     }

@@ -85,7 +85,8 @@ fn a_node_has_room_for_a_client() {
 #[test]
 fn a_value_limit_fits_the_memory() {
     let mut limited = settings();
-    limited.value_len_max = Some(usize::try_from(limited.memory / 8).expect("the limit fits a usize"));
+    limited.value_len_max =
+        Some(usize::try_from(limited.memory / 8).expect("the limit fits a usize"));
     assert_eq!(limited.check(), Ok(()));
     limited.value_len_max = limited.value_len_max.map(|max| max + 1);
     assert_eq!(limited.check().expect_err("too large").setting, "max-value");

@@ -104,7 +104,8 @@ impl World {
                 cell.update(key, now, |old| {
                     written = next(old.as_ref().map(number_of));
                     // Vary the length, so that most writes need to allocate.
-                    let width = self.value_len + usize::try_from(written % 20).expect("the length fits in usize");
+                    let width = self.value_len
+                        + usize::try_from(written % 20).expect("the length fits in usize");
                     text = format!("{written:0>width$}");
                     Decision::Put(Put {
                         value: Value::Bytes(text.as_bytes()),
@@ -138,7 +139,8 @@ impl World {
 
     /// Runs one random operation.
     fn step(&self, prng: &mut Prng, reclaims: bool) {
-        let key = usize::try_from(prng.below(self.keys.len() as u64)).expect("the index fits in usize");
+        let key =
+            usize::try_from(prng.below(self.keys.len() as u64)).expect("the index fits in usize");
         let now = now(0);
         let slot = self.key(key).at.slot;
         match prng.below(if reclaims { 12 } else { 10 }) {
@@ -233,7 +235,8 @@ fn shards_that_take_from_one_budget_stay_within_it() {
     check(|seed| {
         let world = World::new(&["{a}1", "{a}2", "{a}3", "{b}1", "{b}2", "{b}3"], 900);
         // Leave so little memory that almost every write must evict, from its own shard or another.
-        let left = 4 * u64::try_from(GEOMETRY.seg_len).expect("the length fits in u64") + 2 * 36 * 1024;
+        let left =
+            4 * u64::try_from(GEOMETRY.seg_len).expect("the length fits in u64") + 2 * 36 * 1024;
         let charged = world.budget.limit() - world.budget.used() - left;
         assert!(world.budget.charge(charged), "the charge fits in the budget");
         world.run(seed, 8, false);

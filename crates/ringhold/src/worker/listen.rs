@@ -43,10 +43,7 @@ pub struct ListenError {
 }
 
 impl fmt::Display for ListenError {
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "other error kinds have no specific advice"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other error kinds have no specific advice")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.source.kind() {
             io::ErrorKind::AddrInUse => write!(
@@ -56,7 +53,11 @@ impl fmt::Display for ListenError {
                 self.address
             ),
             io::ErrorKind::PermissionDenied => {
-                write!(f, "permission denied to listen on {}: choose a port above 1023", self.address)
+                write!(
+                    f,
+                    "permission denied to listen on {}: choose a port above 1023",
+                    self.address
+                )
             }
             io::ErrorKind::AddrNotAvailable => {
                 write!(f, "{} is not an address of this machine", self.address)
@@ -131,7 +132,10 @@ fn tcp_socket(address: SocketAddr, is_shared: bool) -> io::Result<Socket> {
 }
 
 fn local_address(socket: &Socket) -> io::Result<SocketAddr> {
-    socket.local_addr()?.as_socket().ok_or_else(|| io::Error::other("the TCP socket has no IP address"))
+    socket
+        .local_addr()?
+        .as_socket()
+        .ok_or_else(|| io::Error::other("the TCP socket has no IP address"))
 }
 
 fn bind_unix(path: &Path) -> io::Result<Bound> {
@@ -172,8 +176,9 @@ mod tests {
         let ListenAddress::Tcp(address) = bound.address else { panic!("expected a TCP address") };
         let taken = bind_tcp(address, 3).expect_err("the port is in use");
         assert_eq!(taken.kind(), io::ErrorKind::AddrInUse);
-        let clients: Vec<TcpStream> =
-            (0..200).map(|_| TcpStream::connect(address).expect("the listener accepts connections")).collect();
+        let clients: Vec<TcpStream> = (0..200)
+            .map(|_| TcpStream::connect(address).expect("the listener accepts connections"))
+            .collect();
         let mut welcomed = [0; 3];
         while welcomed.iter().sum::<usize>() < clients.len() {
             for (listener, welcomed) in bound.sockets.iter().zip(&mut welcomed) {

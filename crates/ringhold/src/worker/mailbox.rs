@@ -29,18 +29,11 @@ pub(crate) enum Mail {
     /// A request connection for this worker to read.
     RequestInlet(RequestInlet),
     /// A frame of `ringhold_node::forward_frame` from another member.
-    Request {
-        from: Member,
-        frame: Vec<u8>,
-    },
+    Request { from: Member, frame: Vec<u8> },
     /// A request to another member was not sent and never will be.
-    Unsent {
-        ticket: Ticket,
-    },
+    Unsent { ticket: Ticket },
     /// Unanswered requests to a member may or may not have been executed.
-    Lost {
-        to: Member,
-    },
+    Lost { to: Member },
     /// Blocks the worker until the sender is dropped.
     #[cfg(test)]
     Hang(std::sync::mpsc::Receiver<()>),

@@ -82,15 +82,24 @@ mod tests {
         let coming = |turns_served, len| Some(Coming { turns_served, len });
         assert!(!pace.is_too_slow((at(100), at(0)), None, patience), "no request has started");
         assert!(!pace.is_too_slow((at(150), at(0)), coming(0, 2), patience));
-        assert!(pace.is_too_slow((at(161), at(0)), coming(0, 3), patience), "occasional bytes are too slow");
+        assert!(
+            pace.is_too_slow((at(161), at(0)), coming(0, 3), patience),
+            "occasional bytes are too slow"
+        );
         assert!(
             !pace.is_too_slow((at(161), at(0)), coming(0, 1024 * 2), patience),
             "the minimum rate is enough"
         );
-        assert!(!pace.is_too_slow((at(500), at(0)), coming(1, 10), patience), "a new request restarts the deadline");
+        assert!(
+            !pace.is_too_slow((at(500), at(0)), coming(1, 10), patience),
+            "a new request restarts the deadline"
+        );
         assert!(!pace.is_too_slow((at(560), at(0)), coming(1, 10), patience));
         assert!(pace.is_too_slow((at(561), at(0)), coming(1, 10), patience));
-        assert!(!pace.is_too_slow((at(562), at(0)), None, patience), "the client is waiting for the server");
+        assert!(
+            !pace.is_too_slow((at(562), at(0)), None, patience),
+            "the client is waiting for the server"
+        );
         assert!(!pace.is_too_slow((at(600), at(0)), coming(1, 10), patience));
     }
 
@@ -101,8 +110,14 @@ mod tests {
         let mut pace = Pace::new(at(0));
         let coming = Some(Coming { turns_served: 0, len: 10 });
         assert!(!pace.is_too_slow((at(100), at(0)), None, patience));
-        assert!(!pace.is_too_slow((at(165), at(139)), coming, patience), "only 26 seconds have passed");
+        assert!(
+            !pace.is_too_slow((at(165), at(139)), coming, patience),
+            "only 26 seconds have passed"
+        );
         assert!(!pace.is_too_slow((at(199), at(198)), coming, patience));
-        assert!(pace.is_too_slow((at(200), at(198)), coming, patience), "recent bytes do not restart the deadline");
+        assert!(
+            pace.is_too_slow((at(200), at(198)), coming, patience),
+            "recent bytes do not restart the deadline"
+        );
     }
 }

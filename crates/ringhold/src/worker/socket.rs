@@ -38,7 +38,13 @@ mod tests {
         assert!(socket.keepalive().expect("the option is readable"));
         assert!(socket.tcp_nodelay().expect("the option is readable"));
         assert_eq!(socket.tcp_keepalive_time().expect("the option is readable"), KEEPALIVE_TIME);
-        assert_eq!(socket.tcp_keepalive_interval().expect("the option is readable"), KEEPALIVE_INTERVAL);
-        assert_eq!(socket.tcp_keepalive_retries().expect("the option is readable"), KEEPALIVE_RETRIES);
+        assert_eq!(
+            socket.tcp_keepalive_interval().expect("the option is readable"),
+            KEEPALIVE_INTERVAL
+        );
+        assert_eq!(
+            socket.tcp_keepalive_retries().expect("the option is readable"),
+            KEEPALIVE_RETRIES
+        );
     }
 }

@@ -99,7 +99,8 @@ fn a_transaction_on_several_nodes_reads_no_more_than_a_reply_may_have() {
 #[test]
 fn who_takes_no_answers_of_another_node_does_not_keep_their_room() {
     let idle_timeout = Duration::from_secs(2);
-    let first = Node::start(&Settings { idle_timeout, ..named("a", &[]) }).expect("the node starts");
+    let first =
+        Node::start(&Settings { idle_timeout, ..named("a", &[]) }).expect("the node starts");
     let second = start("b", &[&first]);
     await_all(&[&first, &second], "two replicas of every slot", |cluster| replicated(cluster, 2));
     let ([big], mut client) = (keys_of(&second), resp(&first));

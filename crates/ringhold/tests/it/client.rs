@@ -431,7 +431,11 @@ fn another_cluster_at_the_address_of_the_one_before_is_followed() {
         let settings = Settings { http: old.http().to_vec(), ..named("new", &[]) };
         old.stop();
         let new = Node::start(&settings).expect("the node starts");
-        assert_eq!(client.get("k").await.expect("the new node responds"), None, "the key belonged to the old cluster");
+        assert_eq!(
+            client.get("k").await.expect("the new node responds"),
+            None,
+            "the key belonged to the old cluster"
+        );
         client.set("k", "new").await.expect("the write succeeds");
         // The client can only discover a node that joins if it now follows the new cluster's map.
         let other = Node::start(&named("other", &[&new])).expect("the node joins");
@@ -458,7 +462,9 @@ fn nothing_that_this_process_wrote_is_lost_when_another_node_dies() {
     let mut nodes = Vec::from(trio());
     let client = nodes[0].client();
     lose_one(&mut nodes, Counting::Here(client.clone()));
-    await_all(&[&nodes[0], &nodes[1]], "two replicas of every slot again", |seen| replicated(seen, 2));
+    await_all(&[&nodes[0], &nodes[1]], "two replicas of every slot again", |seen| {
+        replicated(seen, 2)
+    });
     let (stopped, other) = (nodes.remove(0), nodes.remove(0));
     // Each remaining node owns half of the keys and forwards requests for the other half.
     run(async {
@@ -633,7 +639,8 @@ fn impostor_that(map: &str, mut then: impl FnMut(TcpStream) + Send + 'static) ->
         .spawn(move || {
             for stream in listener.incoming() {
                 let Ok(mut stream) = stream else { return };
-                let mut lines = BufReader::new(stream.try_clone().expect("the socket can be cloned"));
+                let mut lines =
+                    BufReader::new(stream.try_clone().expect("the socket can be cloned"));
                 let mut first = String::new();
                 drop(lines.read_line(&mut first));
                 if first.contains("/v1/cluster") { say(&mut stream, &map) } else { then(stream) }
@@ -662,7 +669,8 @@ fn a_read_that_one_node_holds_is_answered_by_another() {
     let slow = impostor_that(&map, move |stream| drop(held.send(stream)));
     run(async {
         let builder = Client::builder().hedge_after(Duration::from_millis(20));
-        let client = builder.timeout(DEADLINE).connect([slow]).await.expect("the mock serves a map");
+        let client =
+            builder.timeout(DEADLINE).connect([slow]).await.expect("the mock serves a map");
         let mut connections = Vec::new();
         for number in 0.. {
             let value = client.get(format!("k{number}")).await.expect("one of the nodes responds");
@@ -756,7 +764,10 @@ fn a_list_of_servers_has_each_key_at_one_of_them() {
             assert!(servers.remove_server(&addresses[2]) && !servers.remove_server(&addresses[2]));
             for (key, before) in keys.iter().zip(before) {
                 let is_gone = before.as_ref() == Some(&addresses[2]);
-                assert!(is_gone || place(&servers, key) == before, "only the removed server's keys move");
+                assert!(
+                    is_gone || place(&servers, key) == before,
+                    "only the removed server's keys move"
+                );
             }
         }
         Ok::<(), ClientError>(())

@@ -135,7 +135,9 @@ fn a_directory_of_another_node_is_refused() {
     let with_it = |settings| Settings { data_dir: Some(folder.clone()), ..settings };
     let first = Node::start(&with_it(named("a", &[]))).expect("the node starts");
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
+        cluster.slots.replicated == ALL
+    });
     // The other nodes expect the restarted node at its old peer address.
     let peer = ListenAddress::Tcp(first.peer());
     first.abandon();
@@ -143,7 +145,9 @@ fn a_directory_of_another_node_is_refused() {
     assert!(why.contains("belongs to the node a") && why.contains("--rejoin-empty"), "{why}");
     let again = Settings { peer, ..with_it(named("a", &[&second])) };
     let first = Node::start(&again).expect("the directory belongs to this node");
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
+        cluster.slots.replicated == ALL
+    });
     second.stop();
     first.stop();
     std::fs::remove_dir_all(&folder).expect("the directory is removed");
@@ -159,7 +163,9 @@ fn who_is_told_of_a_node_that_is_gone_asks_those_of_its_log() {
     let first = start("a", &[]);
     let second = Node::start(&with_it(named("b", &[&first]))).expect("the node starts");
     let third = start("c", &[&first]);
-    await_all(&[&first, &second, &third], "two replicas of every slot", |cluster| replicated(cluster, 3));
+    await_all(&[&first, &second, &third], "two replicas of every slot", |cluster| {
+        replicated(cluster, 3)
+    });
     await_three_voters(&mut Client::connect(&second.http()[0]));
     let join = vec![second.peer().to_string()];
     second.abandon();
@@ -231,7 +237,10 @@ fn who_waits_for_a_newer_map_is_told_of_a_new_node() {
     let second = start("b", &[&first]);
     let (head, body) = client.answer();
     assert!(head.starts_with("HTTP/1.1 200 "), "{head}");
-    assert!(String::from_utf8_lossy(&body).contains("\"name\":\"b\""), "the map includes the new node");
+    assert!(
+        String::from_utf8_lossy(&body).contains("\"name\":\"b\""),
+        "the map includes the new node"
+    );
     second.stop();
     first.stop();
 }
@@ -284,7 +293,9 @@ fn three_nodes_keep_two_copies_and_go_on_without_one() {
     assert_eq!(first.cluster().slots.served, ALL, "a single node serves every slot at once");
     let second = start("b", &[&first]);
     let third = start("c", &[&first, &second]);
-    await_all(&[&first, &second, &third], "two replicas of every slot on three nodes", |seen| replicated(seen, 3));
+    await_all(&[&first, &second, &third], "two replicas of every slot on three nodes", |seen| {
+        replicated(seen, 3)
+    });
     let before = first.cluster().idx;
     third.abandon();
     await_all(&[&first, &second], "the other two have every slot", |cluster| {
@@ -432,7 +443,11 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
             node.stop();
             let back = start(name, &nodes.iter().collect::<Vec<_>>());
             nodes.push(back);
-            await_all(&nodes.iter().collect::<Vec<_>>(), "two replicas of every slot again", is_whole);
+            await_all(
+                &nodes.iter().collect::<Vec<_>>(),
+                "two replicas of every slot again",
+                is_whole,
+            );
             *served.lock().expect("the lock is not poisoned") = addresses(&nodes);
         }
         is_over.store(true, Ordering::Relaxed);
@@ -448,7 +463,9 @@ fn no_request_fails_while_each_node_is_restarted_in_turn() {
 fn a_node_that_leaves_ends_each_connection_with_an_answer() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
+        cluster.slots.replicated == ALL
+    });
     let ask = |line: &str| format!("{line} HTTP/1.1\r\nHost: localhost\r\n\r\n");
     let says_so = |head: &str| head.contains("\r\nconnection: close\r\n");
     let address = &second.http()[0];
@@ -473,7 +490,9 @@ fn a_node_that_leaves_ends_each_connection_with_an_answer() {
 fn who_was_let_in_last_by_a_node_that_leaves_is_answered() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
+        cluster.slots.replicated == ALL
+    });
     let address = second.http()[0].clone();
     let mut last = Client::connect(&address);
     std::thread::scope(|scope| {
@@ -497,7 +516,9 @@ fn who_was_let_in_last_by_a_node_that_leaves_is_answered() {
 fn the_only_voter_of_two_leaves_a_cluster_that_goes_on() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
+        cluster.slots.replicated == ALL
+    });
     assert!(first.hand_over(DEADLINE), "{:#?}", first.cluster());
     first.stop();
     await_all(&[&second], "the remaining node has every primary", |cluster| {
@@ -505,7 +526,9 @@ fn the_only_voter_of_two_leaves_a_cluster_that_goes_on() {
     });
     // Registering a new node requires a quorum of voters.
     let third = start("c", &[&second]);
-    await_all(&[&second, &third], "two replicas of every slot again", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&second, &third], "two replicas of every slot again", |cluster| {
+        cluster.slots.replicated == ALL
+    });
     third.stop();
     second.stop();
 }

@@ -174,7 +174,10 @@ fn health_needs_no_password_and_the_rest_does() {
     client.send(format!(
         "GET http://evil.example/v1/node HTTP/1.1\r\nHost: localhost\r\n{password}\r\n"
     ));
-    assert!(client.answer().0.starts_with("HTTP/1.1 403 "), "the host in the request line overrides the Host header");
+    assert!(
+        client.answer().0.starts_with("HTTP/1.1 403 "),
+        "the host in the request line overrides the Host header"
+    );
     node.stop();
 }
 
@@ -182,7 +185,11 @@ fn health_needs_no_password_and_the_rest_does() {
 fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
     let node = start();
     let mut client = Client::connect(&node.http()[0]);
-    assert_eq!(ask(&mut client, "PUT /v1/ns/tenant/keys/k").0, 404, "writing a key must not create a namespace");
+    assert_eq!(
+        ask(&mut client, "PUT /v1/ns/tenant/keys/k").0,
+        404,
+        "writing a key must not create a namespace"
+    );
     for (body, code) in [
         ("{\"quota\":\"1KiB\"}", "bad-quota"),
         ("{\"default_ttl\":\"soon\"}", "bad-ttl"),
@@ -191,7 +198,8 @@ fn a_namespace_has_its_own_keys_quota_and_time_to_live() {
     ] {
         let (status, _, problem) = send(&mut client, "PUT /v1/ns/tenant", "", body);
         assert!(status == 400 && problem.contains(code), "{body}: {problem}");
-        let problem: serde_json::Value = serde_json::from_str(&problem).expect("the problem is JSON");
+        let problem: serde_json::Value =
+            serde_json::from_str(&problem).expect("the problem is JSON");
         assert_eq!(problem["code"], code);
     }
     assert_eq!(send(&mut client, "PUT /v1/ns/Bad!", "", "{}").0, 400);
@@ -280,7 +288,10 @@ fn a_batch_is_many_requests_in_one() {
         (&results[2]["value"], &results[2]["content_type"]),
         (&"42".into(), &"text/plain".into())
     );
-    assert_eq!(results[2]["version"], results[5]["version"], "a conflict reports the current version");
+    assert_eq!(
+        results[2]["version"], results[5]["version"],
+        "a conflict reports the current version"
+    );
     assert_eq!(results[4]["value_b64"], "/wA=");
     assert_eq!(results[10]["problem"]["code"], "no-such-namespace");
     for (body, status) in [
@@ -322,7 +333,11 @@ fn a_deletion_that_is_not_waited_for_is_an_operation() {
     });
     assert!(ended.expect("the operation finishes").contains("\"deleted\":500"));
     assert!(ask(&mut client, "GET /v1/cluster/operations").1.contains("\"id\":\"test-7380-1\""));
-    assert_eq!(ask(&mut client, &line.replace("GET", "DELETE")).0, 409, "the operation has already finished");
+    assert_eq!(
+        ask(&mut client, &line.replace("GET", "DELETE")).0,
+        409,
+        "the operation has already finished"
+    );
     assert_eq!(ask(&mut client, "GET /v1/keys/k1").0, 404);
     node.stop();
 }
@@ -411,7 +426,10 @@ fn every_route_that_is_described_is_served() {
             let status = &head[9..12];
             assert!(status != "405" && status != "501" && status != "500", "{line}: {head}");
             let responses = operation["responses"].as_object().expect("an object");
-            assert!(responses.contains_key(status), "{line} returned the undocumented status {status}");
+            assert!(
+                responses.contains_key(status),
+                "{line} returned the undocumented status {status}"
+            );
             if head.contains("text/event-stream") {
                 // An event stream never ends, so continue on a new connection.
                 client = Client::connect(&node.http()[0]);
@@ -421,7 +439,9 @@ fn every_route_that_is_described_is_served() {
     }
     assert!(count > 30, "{count} routes");
     let batch = &described["paths"]["/v1/batch"]["post"]["requestBody"]["content"];
-    let name = batch["application/json"]["schema"]["$ref"].as_str().expect("the request body has a schema");
+    let name = batch["application/json"]["schema"]["$ref"]
+        .as_str()
+        .expect("the request body has a schema");
     assert!(
         described
             .pointer(&name[1..])
@@ -586,7 +606,10 @@ fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
     assert!(String::from_utf8_lossy(&problem).contains("\"code\":\"value-too-large\""));
     let mut gone = Client::connect(address);
     gone.send(head("gone") + &chunk(2_000_000));
-    assert!((0..100_000).any(|_| used(&mut client) > before + 2_000_000), "the partial value uses memory");
+    assert!(
+        (0..100_000).any(|_| used(&mut client) > before + 2_000_000),
+        "the partial value uses memory"
+    );
     drop(gone);
     assert!((0..100_000).any(|_| used(&mut client) <= before), "the memory is released");
     assert_eq!(ask(&mut client, "GET /v1/keys/gone").0, 404);
@@ -596,7 +619,10 @@ fn values_of_unknown_length_are_received_by_many_at_once_and_bounded() {
     for client in &mut many {
         client.send(head("many") + &chunk(3_000_000));
     }
-    assert!((0..100_000).any(|_| used(&mut client) > before + 6_000_000), "the partial values use memory");
+    assert!(
+        (0..100_000).any(|_| used(&mut client) > before + 6_000_000),
+        "the partial values use memory"
+    );
     client.send(head("more") + &chunk(3_000_000) + "0\r\n\r\n");
     assert!(client.answer().0.starts_with("HTTP/1.1 503 "), "at most 8 MiB may be in flight");
     drop(many);
@@ -612,7 +638,9 @@ fn a_value_over_http2_goes_into_pages_too() {
     // The node's flow-control windows apply once its SETTINGS frame is acknowledged.
     let mut head = [0; 9];
     two.stream.read_exact(&mut head).expect("the SETTINGS frame arrives first");
-    two.stream.read_exact(&mut vec![0; usize::from(head[2])]).expect("the SETTINGS payload arrives");
+    two.stream
+        .read_exact(&mut vec![0; usize::from(head[2])])
+        .expect("the SETTINGS payload arrives");
     two.send(b"\0\0\0\x04\x01\0\0\0\0");
     // HEADERS frame for `PUT http://localhost/v1/keys/two`, without a content length.
     two.send(b"\0\0\x1f\x01\x04\0\0\0\x01\x42\x03PUT\x86\x41\x09localhost\x44\x0c/v1/keys/two");

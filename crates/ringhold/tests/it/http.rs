@@ -501,7 +501,10 @@ fn a_time_to_live_is_the_querys_or_the_fields_and_goes_with_the_value() {
     };
     let near = |age: Option<u64>, ttl: u64| age.is_some_and(|age| (ttl - 5..=ttl).contains(&age));
     assert!(near(age("PUT /v1/keys/k", "Ringhold-TTL: 100\r\n").0, 100));
-    assert!(near(age("PUT /v1/keys/k?ttl=50s", "Ringhold-TTL: 100\r\n").0, 50), "the query parameter overrides the header");
+    assert!(
+        near(age("PUT /v1/keys/k?ttl=50s", "Ringhold-TTL: 100\r\n").0, 50),
+        "the query parameter overrides the header"
+    );
     let cached = "Cache-Control: max-age=100\r\n";
     assert_eq!(age("PUT /v1/keys/k", cached).0, None, "Cache-Control does not set a TTL");
     assert!(near(age("PUT /v1/keys/k?ttl=90s", "").0, 90));
@@ -684,7 +687,11 @@ fn a_long_path_is_judged_alike_on_every_connection() {
         assert_eq!(answers[0], answers[1], "{target:.20}, {}", target.len());
         assert_eq!(answers[0].0, expected, "{target:.20}, {}", target.len());
         if expected != 414 {
-            assert_eq!(ask(&mut handed_over, "GET /livez", "", "").0, 200, "the connection stays usable");
+            assert_eq!(
+                ask(&mut handed_over, "GET /livez", "", "").0,
+                200,
+                "the connection stays usable"
+            );
         }
     }
     node.stop();

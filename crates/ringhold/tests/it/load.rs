@@ -54,7 +54,11 @@ fn a_command_that_costs_twice_as_much_is_seen_to() {
     for (key, count) in words {
         let len = rounds * (8 + 2 * i64::try_from(count).expect("few"));
         let told = until(|| Some(stats(&mut client, key)).filter(|stats| stats[2] >= len));
-        assert_eq!([told[0], told[3]], [0, rounds * 4], "the slot has no keys and each reply has 4 bytes");
+        assert_eq!(
+            [told[0], told[3]],
+            [0, rounds * 4],
+            "the slot has no keys and each reply has 4 bytes"
+        );
     }
     // CPU time stolen by other virtual machines is charged to the thread. Repeat until that
     // averages out.
@@ -236,7 +240,8 @@ fn every_node_tells_the_load_of_all() {
 fn counter(client: &mut Client, name: &str) -> u64 {
     let text = send(client, "GET /metrics", "", "").2;
     let line = text.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|value| value.trim().parse().ok()).unwrap_or_else(|| panic!("missing metric {name}"))
+    line.and_then(|value| value.trim().parse().ok())
+        .unwrap_or_else(|| panic!("missing metric {name}"))
 }
 
 /// Starts three nodes that lease keys read at least 50 times per second, and connects an HTTP

@@ -39,7 +39,8 @@ fn one_of_many_callers_of_many_clients_loads_and_all_have_the_value() {
                 tokio::spawn(async move { client.get_or_load(key, load).await })
             });
             for call in calls.collect::<Vec<_>>() {
-                let value = call.await.expect("the task does not panic").expect("the value is loaded");
+                let value =
+                    call.await.expect("the task does not panic").expect("the value is loaded");
                 assert_eq!(text(value).as_deref(), Some("loaded"));
             }
             assert_eq!(loads.load(Ordering::Relaxed), 1, "round {round}");
@@ -77,7 +78,10 @@ fn a_load_that_fails_fails_for_all_who_waited_and_others_try_at_once() {
         go_on.notify_one();
         for call in [failed, same] {
             let error = call.await.expect("the task does not panic").expect_err("the loader fails");
-            assert!(matches!(&error, LoadError::Load(why) if **why == "origin unavailable"), "{error}");
+            assert!(
+                matches!(&error, LoadError::Load(why) if **why == "origin unavailable"),
+                "{error}"
+            );
         }
         let value = stranger.await.expect("the task does not panic").expect("the value is loaded");
         assert_eq!((text(value).as_deref(), loads.load(Ordering::Relaxed)), (Some("loaded"), 1));
@@ -150,7 +154,10 @@ fn what_was_deleted_while_it_was_loaded_is_not_for_those_who_come_later() {
         go_on.notify_one();
         let [old, new] = [old.await, new.await].map(|it| it.expect("no panic").expect("a value"));
         assert_eq!((text(old).as_deref(), text(new).as_deref()), (Some("old"), Some("loaded")));
-        assert_eq!(text(client.get("k").await.expect("the read succeeds")).as_deref(), Some("loaded"));
+        assert_eq!(
+            text(client.get("k").await.expect("the read succeeds")).as_deref(),
+            Some("loaded")
+        );
     });
     node.stop();
 }
@@ -161,8 +168,11 @@ fn without_a_cache_values_are_loaded_and_what_cannot_be_stored_is_told_or_return
     run(async {
         let within = Duration::from_secs(2);
         let address = node.http()[0].to_string();
-        let client =
-            Client::builder().timeout(within).connect([address]).await.expect("the client connects");
+        let client = Client::builder()
+            .timeout(within)
+            .connect([address])
+            .await
+            .expect("the client connects");
         let loads = Arc::new(AtomicUsize::new(0));
         let wrong = client.get_or_load("k", counted(&loads)).stale_for(DEADLINE).await;
         assert!(matches!(&wrong, Err(LoadError::Cache(_))), "{wrong:?}");
@@ -197,7 +207,8 @@ fn a_load_goes_on_when_its_caller_is_gone() {
         assert!(call.await.is_err_and(|error| error.is_cancelled()));
         go_on.notify_one();
         let loads = Arc::new(AtomicUsize::new(0));
-        let value = client.get_or_load("k", counted(&loads)).await.expect("the first load completes");
+        let value =
+            client.get_or_load("k", counted(&loads)).await.expect("the first load completes");
         assert_eq!((text(value).as_deref(), loads.load(Ordering::Relaxed)), (Some("late"), 0));
     });
     node.stop();
@@ -218,7 +229,13 @@ fn nobody_waits_while_a_stale_value_is_renewed() {
         let client = connect(std::slice::from_ref(&node)).await;
         let loads = Arc::new(AtomicUsize::new(0));
         assert_eq!(value_of(&client, counted(&loads)).await.as_deref(), Some("loaded"));
-        while !client.entry("k").await.expect("the read succeeds").expect("the stale entry is retained").is_stale {}
+        while !client
+            .entry("k")
+            .await
+            .expect("the read succeeds")
+            .expect("the stale entry is retained")
+            .is_stale
+        {}
         // This refresh never finishes, so every caller reads the stale value.
         let began = Arc::new(Notify::new());
         let tell = Arc::clone(&began);
@@ -226,7 +243,10 @@ fn nobody_waits_while_a_stale_value_is_renewed() {
             tell.notify_one();
             std::future::pending::<Loaded>().await
         });
-        assert_eq!(text(call.await.expect("the stale value is returned")).as_deref(), Some("loaded"));
+        assert_eq!(
+            text(call.await.expect("the stale value is returned")).as_deref(),
+            Some("loaded")
+        );
         began.notified().await;
         for _ in 0..100 {
             assert_eq!(value_of(&client, counted(&loads)).await.as_deref(), Some("loaded"));
@@ -285,7 +305,10 @@ fn that_there_is_no_value_is_remembered_when_that_is_wanted() {
             }
         };
         for expected in 1..=2 {
-            assert_eq!(client.get_or_load("k", absent()).await.expect("the miss is returned"), None);
+            assert_eq!(
+                client.get_or_load("k", absent()).await.expect("the miss is returned"),
+                None
+            );
             assert_eq!(loads.load(Ordering::Relaxed), expected);
         }
         for _ in 0..3 {

@@ -291,7 +291,10 @@ fn a_value_ends_with_its_time_though_nobody_says_so() {
             assert!(begun - stored <= TTL + MAX_STALENESS, "{:?}", reader.near_stats());
             tokio::task::yield_now().await;
         }
-        assert!(sent.elapsed() >= TTL - Duration::from_millis(100), "the value does not expire early");
+        assert!(
+            sent.elapsed() >= TTL - Duration::from_millis(100),
+            "the value does not expire early"
+        );
     });
     node.stop();
 }

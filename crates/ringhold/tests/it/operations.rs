@@ -37,7 +37,8 @@ fn change(client: &mut Client, line: &str, body: &str) -> Value {
 #[track_caller]
 #[expect(clippy::disallowed_methods, reason = "the test needs a wall-clock deadline")]
 fn await_end(client: &mut Client, mut operation: Value) -> Value {
-    let (start, id) = (Instant::now(), operation["id"].as_str().expect("the operation has an ID").to_owned());
+    let (start, id) =
+        (Instant::now(), operation["id"].as_str().expect("the operation has an ID").to_owned());
     while operation["state"] == "running" {
         assert!(start.elapsed() < DEADLINE, "{operation}");
         std::thread::park_timeout(Duration::from_millis(5));
@@ -65,18 +66,28 @@ fn a_standby_node_is_added_drained_and_removed() {
         (&node["listeners"]["peer"][0], &node["health"]["cut_links"]),
         (&peer.into(), &0.into())
     );
-    assert_eq!(send(&mut other, "PUT /v1/keys/k", "", "v").0, 201, "a standby node forwards requests");
+    assert_eq!(
+        send(&mut other, "PUT /v1/keys/k", "", "v").0,
+        201,
+        "a standby node forwards requests"
+    );
     assert_eq!(ask(&mut client, "DELETE /v1/cluster/nodes/a", "").1["code"], "last-node");
 
     let new = format!("{{\"peer\":\"{}\",\"weight\":1.5,\"zone\":\"z\"}}", second.peer());
     let operation = change(&mut client, "POST /v1/cluster/nodes", &new);
     assert_eq!((&operation["kind"], &operation["node"]), (&"add".into(), &"b".into()));
     assert_eq!(operation["slots_total"], ALL, "every slot gets a second replica");
-    assert!(operation["bytes_total"].as_u64() > Some(0), "the bytes of key k are counted: {operation}");
+    assert!(
+        operation["bytes_total"].as_u64() > Some(0),
+        "the bytes of key k are counted: {operation}"
+    );
     assert_eq!(operation["bytes_done"], operation["bytes_total"]);
     assert!(operation["bytes_per_s"].is_u64() && operation["phase"].is_null(), "{operation}");
     // The second node can report an operation that the first node runs.
-    let path = format!("/v1/cluster/operations/{}", operation["id"].as_str().expect("the operation has an ID"));
+    let path = format!(
+        "/v1/cluster/operations/{}",
+        operation["id"].as_str().expect("the operation has an ID")
+    );
     assert_eq!(ask(&mut other, &format!("GET {path}"), ""), (200, operation));
     assert_eq!(ask(&mut other, &format!("DELETE {path}"), "").1["code"], "operation-ended");
     assert_eq!(ask(&mut other, "GET /v1/cluster/operations/a-99", "").0, 404);
@@ -88,7 +99,11 @@ fn a_standby_node_is_added_drained_and_removed() {
     change(&mut client, "PATCH /v1/cluster/nodes/b", "{\"drain\":true}");
     assert_eq!(copies(&first), [ALL, 0]);
     assert_eq!(first.cluster().nodes[1].state, "standby");
-    assert_eq!(send(&mut other, "GET /v1/keys/k", "", "").2, "v", "a drained node still forwards requests");
+    assert_eq!(
+        send(&mut other, "GET /v1/keys/k", "", "").2,
+        "v",
+        "a drained node still forwards requests"
+    );
 
     change(&mut client, "PATCH /v1/cluster/nodes/2", "{\"drain\":false}");
     assert_eq!(copies(&first), [ALL, ALL]);
@@ -100,7 +115,10 @@ fn a_standby_node_is_added_drained_and_removed() {
     change(&mut client, "DELETE /v1/cluster/nodes/b", "");
     let gone = &first.cluster().nodes[1];
     assert!(!gone.is_alive && gone.copies == 0, "{gone:?}");
-    ending.expect("the thread starts").join().expect("the node is notified before it is declared dead");
+    ending
+        .expect("the thread starts")
+        .join()
+        .expect("the node is notified before it is declared dead");
     first.stop();
 }
 
@@ -127,7 +145,9 @@ fn copies_follow_the_zones_of_nodes() {
 fn copies_follow_the_settings_and_the_last_one_is_not_given_up_unasked() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
+        cluster.slots.replicated == ALL
+    });
     let mut client = Client::connect(&second.http()[0]);
     change(&mut client, "PATCH /v1/cluster", "{\"replicas\":1}");
     assert_eq!(copies(&second).iter().sum::<usize>(), ALL);
@@ -157,7 +177,9 @@ fn entries_get_the_memory_that_the_cluster_says_where_a_node_was_not_told() {
     };
     let first = told("a", &[], MemoryBy::Cluster);
     let second = told("b", &[&first], MemoryBy::Node);
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
+        cluster.slots.replicated == ALL
+    });
     let mut clients = [&first, &second].map(|node| Client::connect(&node.http()[0]));
     let limit =
         |client: &mut Client| ask(client, "GET /v1/node", "").1["memory"]["limit_bytes"].clone();
@@ -201,11 +223,17 @@ fn writes_are_acknowledged_as_the_cluster_says_where_no_namespace_does() {
 fn a_node_that_died_is_let_go_for_good_as_often_as_that_is_said() {
     let first = start("a", &[]);
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two replicas of every slot", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &second], "two replicas of every slot", |cluster| {
+        cluster.slots.replicated == ALL
+    });
     let mut client = Client::connect(&first.http()[0]);
     second.abandon();
     await_all(&[&first], "node b is down", |cluster| !cluster.nodes[1].is_alive);
-    assert_eq!(first.cluster().slots.degraded, ALL, "the slots stay degraded while the node may return");
+    assert_eq!(
+        first.cluster().slots.degraded,
+        ALL,
+        "the slots stay degraded while the node may return"
+    );
     let (status, problem) = ask(&mut client, "DELETE /v1/cluster/nodes/b", "");
     assert_eq!((status, &problem["code"]), (409, &"node-dead".into()), "{problem}");
 
@@ -219,7 +247,9 @@ fn a_node_that_died_is_let_go_for_good_as_often_as_that_is_said() {
     assert_eq!((status, &problem["code"]), (404, &"no-such-node".into()), "{problem}");
 
     let again = start("b", &[&first]);
-    await_all(&[&first, &again], "b joins as a new node", |cluster| cluster.slots.replicated == ALL);
+    await_all(&[&first, &again], "b joins as a new node", |cluster| {
+        cluster.slots.replicated == ALL
+    });
     again.stop();
     first.stop();
 }
@@ -299,7 +329,10 @@ fn slow_down(node: &Node) {
 fn begin(client: &mut Client, line: &str, body: &str) -> String {
     let (status, operation) = ask(client, line, body);
     assert_eq!(status, 202, "{line}: {operation}");
-    format!("DELETE /v1/cluster/operations/{}", operation["id"].as_str().expect("the operation has an ID"))
+    format!(
+        "DELETE /v1/cluster/operations/{}",
+        operation["id"].as_str().expect("the operation has an ID")
+    )
 }
 
 /// Starts a change on the first node, cancels it on the second, and asserts that the cluster is

@@ -77,7 +77,9 @@ fn a_full_cluster_keeps_its_copies_and_its_promises() {
     let first = start_small("a", &[]);
     let second = start_small("b", &[&first]);
     let third = start_small("c", &[&first]);
-    await_all(&[&first, &second, &third], "two replicas of every slot on three nodes", |it| replicated(it, 3));
+    await_all(&[&first, &second, &third], "two replicas of every slot on three nodes", |it| {
+        replicated(it, 3)
+    });
     let (mut seen, mut prng) = (Seen::default(), Prng::new(1));
     let mut clients = [&first, &second].map(|node| Client::connect(&node.resp()[0]));
     // Write ten times as much as the cluster can hold with two replicas.

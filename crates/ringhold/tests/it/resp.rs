@@ -263,7 +263,10 @@ fn while_answers_are_not_taken_others_wait_or_go_on_and_nobody_is_closed() {
         client.check("MGET k\r\nPING\r\n", &format!("*1\r\n$4000\r\n{value}\r\n+PONG\r\n"));
         list.lines().filter(|line| omem(line)).count()
     };
-    assert!((0..100_000).any(|_| holding() >= 2), "the first client and the priority client each hold a reply");
+    assert!(
+        (0..100_000).any(|_| holding() >= 2),
+        "the first client and the priority client each hold a reply"
+    );
     for _ in 0..100 {
         assert!(holding() <= 3, "at most one reply per worker, plus the priority client's");
     }
@@ -423,7 +426,10 @@ fn what_clients_hold_is_to_be_seen() {
         of_deaf(&mut other, "obl") > 1_000_000 && of_deaf(&mut other, "oll") > 1
     });
     assert!(is_held, "a thousand unread 100 kB replies are queued");
-    assert!(field(&mut other, &deaf_id, "omem") < 1_000_000, "queued replies reference the stored value instead of copying it");
+    assert!(
+        field(&mut other, &deaf_id, "omem") < 1_000_000,
+        "queued replies reference the stored value instead of copying it"
+    );
     other.send("NOTHING\r\nINCR small x\r\n");
     assert!(other.line().starts_with("-ERR unknown command"));
     assert!(other.line().starts_with("-ERR wrong number of arguments"));

@@ -162,7 +162,9 @@ fn a_transaction_aborts_when_the_primary_of_a_watched_key_has_died() {
     clients.iter_mut().for_each(|client| check(client, &format!("WATCH {key}"), "+OK"));
     check(&mut resp(&third), &format!("SET {key} 1"), "+OK");
     third.abandon();
-    await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| replicated(seen, 2));
+    await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| {
+        replicated(seen, 2)
+    });
     // The new primary also gets a watch entry for the key, with its own stamps.
     let other = &mut resp(&first);
     check(other, &format!("WATCH {key}"), "+OK");

@@ -15,7 +15,9 @@ pub(crate) fn trio() -> [Node; 3] {
     let second = start("b", &[&first]);
     let third = start("c", &[&first, &second]);
     let nodes = [first, second, third];
-    await_all(&nodes.each_ref(), "two replicas of every slot on three nodes", |seen| replicated(seen, 3));
+    await_all(&nodes.each_ref(), "two replicas of every slot on three nodes", |seen| {
+        replicated(seen, 3)
+    });
     nodes
 }
 
@@ -259,7 +261,9 @@ fn a_write_needs_as_many_copies_as_the_cluster_was_told() {
     let mut client = resp(&first);
     client.check("SET k 1\r\n", "-NOREPLICAS Not enough good replicas to write.\r\n");
     let second = start("b", &[&first]);
-    await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| replicated(seen, 2));
+    await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| {
+        replicated(seen, 2)
+    });
     client.check("SET k 1\r\nWAIT 1 0\r\n", "+OK\r\n:1\r\n");
     second.abandon();
     await_all(&[&first], "one replica of every slot", |seen| seen.slots.replicated == 0);
@@ -299,7 +303,9 @@ fn an_acknowledged_write_survives_the_crash_of_a_node() {
         let mut client = resp(survivor);
         client.check("SET begun 1\r\n", "+OK\r\n");
         third.abandon();
-        await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| replicated(seen, 2));
+        await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| {
+            replicated(seen, 2)
+        });
         is_over.store(true, Ordering::Relaxed);
         writers.into_iter().map(|writer| writer.join().expect("the writer finishes")).collect()
     });
@@ -308,7 +314,10 @@ fn an_acknowledged_write_survives_the_crash_of_a_node() {
         for (name, &least) in names.iter().zip(&acknowledged) {
             client.send(format!("GET {name}\r\n"));
             let found: u64 = client.bulk().parse().expect("a number");
-            assert!(least > 0 && found >= least, "{name}: read {found}, but {least} was acknowledged");
+            assert!(
+                least > 0 && found >= least,
+                "{name}: read {found}, but {least} was acknowledged"
+            );
         }
     }
     second.stop();
@@ -337,7 +346,9 @@ fn a_fill_lease_outlives_the_node_that_gave_it() {
     }
     let [first, second, third] = nodes;
     third.abandon();
-    await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| replicated(seen, 2));
+    await_all(&[&first, &second], "two replicas of every slot on two nodes", |seen| {
+        replicated(seen, 2)
+    });
     for (number, lease) in leases.iter().enumerate() {
         let line = format!("PUT /v1/keys/k{number}");
         let expected = if number % 3 == 0 { 412 } else { 201 };
@@ -359,7 +370,8 @@ fn clients_of_redis_cluster_are_told_where_keys_are() {
         client.send("SET {user}.name x\r\n");
         client.line()
     });
-    let primary = answers.iter().position(|answer| answer == "+OK").expect("one node owns the slot");
+    let primary =
+        answers.iter().position(|answer| answer == "+OK").expect("one node owns the slot");
     let port = match &nodes[primary].resp_cluster()[0] {
         ringhold::settings::ListenAddress::Tcp(address) => address.port(),
         other => panic!("{other:?} is not a TCP address"),
@@ -459,7 +471,10 @@ fn clients_are_told_when_nobody_decides() {
     assert!(client.bulk().starts_with("cluster_state:fail"));
     let membership = second.membership();
     let is_told = |notice| matches!(notice, Notice::Undecided { .. });
-    assert!(std::iter::from_fn(|| membership.next()).any(is_told), "the operator is notified of the quorum loss");
+    assert!(
+        std::iter::from_fn(|| membership.next()).any(is_told),
+        "the operator is notified of the quorum loss"
+    );
     second.stop();
 }
 

@@ -56,13 +56,25 @@ fn a_stop_answers_what_was_sent_and_lets_nobody_new_in() {
 fn settings_that_cannot_be_are_refused_with_the_way_out() {
     let mut bad = settings();
     bad.resp = vec!["0.0.0.0:0".parse().expect("an address")];
-    assert!(Node::start(&bad).expect_err("a public address requires a password").to_string().contains("--insecure"));
+    assert!(
+        Node::start(&bad)
+            .expect_err("a public address requires a password")
+            .to_string()
+            .contains("--insecure")
+    );
     let mut bad = settings();
     bad.password_file = Some(PathBuf::from("no-such-file"));
-    assert!(Node::start(&bad).expect_err("the password file is missing").to_string().contains("no-such-file"));
+    assert!(
+        Node::start(&bad)
+            .expect_err("the password file is missing")
+            .to_string()
+            .contains("no-such-file")
+    );
     let mut bad = settings();
     bad.memory = 1;
-    assert!(Node::start(&bad).expect_err("the memory limit is too small").to_string().contains("8MiB"));
+    assert!(
+        Node::start(&bad).expect_err("the memory limit is too small").to_string().contains("8MiB")
+    );
 }
 
 #[test]

@@ -29,7 +29,9 @@ impl Peer {
             match handshake.step(&mut peer.input).expect("neither side has a secret") {
                 Step::Wait => peer.read(),
                 Step::Send(bytes) => peer.stream.write_all(&bytes).expect("the write succeeds"),
-                Step::Done(bytes) => break peer.stream.write_all(&bytes).expect("the write succeeds"),
+                Step::Done(bytes) => {
+                    break peer.stream.write_all(&bytes).expect("the write succeeds");
+                }
             }
         }
         peer
@@ -50,7 +52,8 @@ impl Peer {
     fn frame(&mut self) -> Vec<u8> {
         loop {
             if let Some((len, rest)) = self.input.split_first_chunk() {
-                let len = usize::try_from(u32::from_le_bytes(*len)).expect("the frame length fits in usize");
+                let len = usize::try_from(u32::from_le_bytes(*len))
+                    .expect("the frame length fits in usize");
                 if let Some(frame) = rest.get(..len) {
                     return frame.to_vec();
                 }

@@ -87,7 +87,9 @@ fn pairs_in_one_slot(operation: &Operation) -> &[(Key, Value)] {
 
 /// Returns whether `key` may have been deleted, expired or evicted between `write` and `read`.
 fn may_go_between(keys: &[KeyHistory], key: Key, write: &Record, read: &Record) -> bool {
-    let idx = keys.binary_search_by_key(&key, |it| it.key).expect("a key that was read is in the history");
+    let idx = keys
+        .binary_search_by_key(&key, |it| it.key)
+        .expect("a key that was read is in the history");
     let acts = keys[idx].entries.iter().map(|entry| &entry.timed);
     let mut between =
         acts.filter(|act| act.returned >= write.invoked && act.invoked <= read.returned);

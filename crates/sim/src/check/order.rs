@@ -39,7 +39,10 @@ pub fn check(key: &KeyHistory) -> Result<(), Anomaly> {
             Err(Anomaly { kind, text: format!("key {}: {}: {what}", key.key.0, entry.timed) })
         };
         if entry.generation.is_some_and(|own| own < generation) {
-            return found("generation-back", format!("generation {generation} was observed earlier"));
+            return found(
+                "generation-back",
+                format!("generation {generation} was observed earlier"),
+            );
         }
         if entry.version == 0 {
             continue;

@@ -281,7 +281,11 @@ fn a_write_in_doubt_that_only_a_deletion_met_may_be_of_any_generation() {
     let get = |at: u64| (Operation::Get(Key(1)), at, at + 1, done(0, 2, 0));
     assert_eq!(kind(&[set.clone(), delete(1), get(3)]), None);
     let twice = [set, delete(1), delete(3), get(5)];
-    assert_eq!(kind(&twice), Some("not-linearizable"), "one write cannot explain two successful deletes");
+    assert_eq!(
+        kind(&twice),
+        Some("not-linearizable"),
+        "one write cannot explain two successful deletes"
+    );
 }
 
 #[test]
@@ -369,7 +373,9 @@ fn a_value_that_is_used_again_was_the_newest_within_its_bound() {
     // The write took effect by 200 ms. In true time the bound may be 4% longer than on the client's
     // clock.
     assert_eq!(check(&history(at(300))), Ok(()));
-    let Err(Anomaly { kind, text }) = check(&history(at(301))) else { panic!("the stale value must be detected") };
+    let Err(Anomaly { kind, text }) = check(&history(at(301))) else {
+        panic!("the stale value must be detected")
+    };
     assert_eq!(kind, "stale", "{text}");
     let mut unread = history(at(300));
     let recalled = Recalled { key, value: Value(7), at: at(300), within: BOUND };

@@ -18,7 +18,9 @@ pub fn check(balancing: &Balancing) -> Result<(), Anomaly> {
         for earlier in earlier.filter(|it| later.at_ms - it.at_ms < cooldown_ms) {
             let mut slots = later.shifts.iter().flat_map(|shift| shift.slots.iter());
             if let Some(slot) = slots.find(|slot| earlier.has_moved(*slot)) {
-                let text = format!("{slot:?} was moved twice within the cooldown: by {earlier:?} and by {later:?}");
+                let text = format!(
+                    "{slot:?} was moved twice within the cooldown: by {earlier:?} and by {later:?}"
+                );
                 return Err(Anomaly { kind: "unrest", text });
             }
         }

@@ -513,7 +513,10 @@ impl Client {
             }
             Answer::Moved(_) => Outcome::NotApplied,
             Answer::CrossSlot => {
-                assert!(matches!(current.operation, Operation::SetMany(_)), "CROSSSLOT for an operation in a single slot");
+                assert!(
+                    matches!(current.operation, Operation::SetMany(_)),
+                    "CROSSSLOT for an operation in a single slot"
+                );
                 out.cover("cluster.cross-slot");
                 Outcome::NotApplied
             }

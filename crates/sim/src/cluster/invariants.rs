@@ -195,7 +195,8 @@ impl Recovery {
             limit = META_DEAD + RECOVERY_MAX;
         }
         if now.since(since) > limit {
-            let text = format!("no fault from {since} to {now}, but a slot has not recovered: {config:?}");
+            let text =
+                format!("no fault from {since} to {now}, but a slot has not recovered: {config:?}");
             return Err(Anomaly { kind: "slow-recovery", text });
         }
         Ok(Self::Due(since, limit))

@@ -297,7 +297,8 @@ impl Node {
         for output in wanted.drain(..) {
             match output {
                 MemberOutput::Connect { connection, address } => {
-                    let host = HostId(address.parse().expect("a simulated address is a host number"));
+                    let host =
+                        HostId(address.parse().expect("a simulated address is a host number"));
                     out.connect(conn(connection), Address { host, port: PORT_PEER });
                 }
                 MemberOutput::Send { connection, frame } => out.send(conn(connection), frame),
@@ -324,9 +325,13 @@ impl Node {
                 MemberOutput::Unsent { frames, .. } => self.worker.unsent(&frames),
                 MemberOutput::Lost { to } => self.worker.lost(to),
                 MemberOutput::Misbehaved { from } => {
-                    panic!("{from:?} violated the peer protocol, but no simulated node is malicious")
+                    panic!(
+                        "{from:?} violated the peer protocol, but no simulated node is malicious"
+                    )
                 }
-                MemberOutput::OtherVersion { .. } => unreachable!("all simulated nodes run the same version"),
+                MemberOutput::OtherVersion { .. } => {
+                    unreachable!("all simulated nodes run the same version")
+                }
                 MemberOutput::Called { .. } => unreachable!("a run has only one cluster"),
                 MemberOutput::NameTaken | MemberOutput::Superseded => {
                     if matches!(output, MemberOutput::NameTaken) {

@@ -320,7 +320,10 @@ impl Worker {
             !session.is_paused() && !session.has_work() && session.fate() == Disposition::Open;
         let buffer = self.turn.space(session);
         let len = if may_read { buffer.len().min(connection.inbox.len()) } else { 0 };
-        connection.inbox.read_exact(&mut buffer[..len]).expect("the inbox holds at least `len` bytes");
+        connection
+            .inbox
+            .read_exact(&mut buffer[..len])
+            .expect("the inbox holds at least `len` bytes");
         self.turn.received(&self.node, idx, session, len);
     }
 

@@ -124,7 +124,9 @@ impl Numbers<'_> {
 
     /// Reads the next number, which must exist and fit in a `u32`.
     pub(crate) fn small(&mut self) -> u32 {
-        self.next().and_then(|number| u32::try_from(number).ok()).expect("the message continues with a u32")
+        self.next()
+            .and_then(|number| u32::try_from(number).ok())
+            .expect("the message continues with a u32")
     }
 
     pub(crate) fn sure(&mut self) -> u64 {
@@ -172,7 +174,10 @@ impl Envelope {
             2 => Peer::Whole(State::decode(&mut numbers).expect("the message contains a state")),
             3 => {
                 let stamp = Stamp(numbers.sure());
-                Peer::Apply(stamp, Effect::decode(&mut numbers).expect("the message contains effects"))
+                Peer::Apply(
+                    stamp,
+                    Effect::decode(&mut numbers).expect("the message contains effects"),
+                )
             }
             4 => Peer::Applied(Stamp(numbers.sure())),
             5 => Peer::Refused(Stamp(numbers.sure())),

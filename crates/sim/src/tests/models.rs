@@ -286,7 +286,10 @@ fn a_one_way_cut_keeps_acknowledgements_back() {
     pass(&mut world, 400);
     assert!(numbers(&world, B).len() > 40, "frames from A must still arrive");
     pass(&mut world, 600);
-    assert!(of(&world, A).events.contains(&"closed".to_owned()), "A must time out without acknowledgments");
+    assert!(
+        of(&world, A).events.contains(&"closed".to_owned()),
+        "A must time out without acknowledgments"
+    );
 }
 
 #[test]
@@ -392,7 +395,11 @@ fn a_kill_closes_connections_and_a_vanishing_does_not() {
     assert_eq!(of(&vanished, A).events, ["opened 0"], "silence");
     vanished.start(B);
     pass(&mut vanished, 500);
-    assert_eq!(of(&vanished, A).events, ["opened 0", "closed"], "the restarted host must reset the connection");
+    assert_eq!(
+        of(&vanished, A).events,
+        ["opened 0", "closed"],
+        "the restarted host must reset the connection"
+    );
     assert!(numbers(&vanished, B).is_empty(), "the new process must not receive old frames");
 }
 

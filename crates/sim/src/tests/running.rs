@@ -239,7 +239,10 @@ fn a_workload_has_unique_values_and_what_its_weights_say() {
                 }
                 Operation::SetMany(pairs) => {
                     let groups: Vec<u32> = pairs.iter().map(|pair| pair.0.0 / 8).collect();
-                    assert!(groups.windows(2).all(|pair| pair[0] == pair[1]), "the keys must be in one group");
+                    assert!(
+                        groups.windows(2).all(|pair| pair[0] == pair[1]),
+                        "the keys must be in one group"
+                    );
                     written.extend(pairs.iter().map(|pair| pair.1));
                     6
                 }

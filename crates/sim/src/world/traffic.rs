@@ -73,7 +73,10 @@ impl World {
     }
 
     pub(super) fn dial(&mut self, host: HostId, conn: ConnId, address: Address) {
-        assert!(conn.0 < ConnId::ACCEPTED_FROM, "the connection ID is in the range reserved for accepted connections");
+        assert!(
+            conn.0 < ConnId::ACCEPTED_FROM,
+            "the connection ID is in the range reserved for accepted connections"
+        );
         assert!(address.host.idx() < self.hosts.len(), "the address names an unknown host");
         let line = self.network.dial(host, conn, address.host);
         let before = self.hosts[host.idx()].conns.insert(conn, (line, Side::Dialler));

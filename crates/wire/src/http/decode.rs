@@ -58,7 +58,10 @@ impl Method {
 
 /// A decoded key request, without its body.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "the flags are independent request options, not a state machine")]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "the flags are independent request options, not a state machine"
+)]
 pub struct Request<'a> {
     /// The operation to perform.
     pub method: Method,
@@ -375,7 +378,14 @@ fn limit(input: &[u8]) -> (usize, Refusal) {
     let rest = input.get(breaks..).unwrap_or_default();
     let line_len_max = REQUEST_LINE_LEN_MAX.saturating_add(breaks);
     match memchr::memchr(b'\n', rest.get(..REQUEST_LINE_LEN_MAX).unwrap_or(rest)) {
-        None => (line_len_max, refusal(414, "uri-too-long", "the request line is too long: a key may be at most 65535 bytes")),
+        None => (
+            line_len_max,
+            refusal(
+                414,
+                "uri-too-long",
+                "the request line is too long: a key may be at most 65535 bytes",
+            ),
+        ),
         Some(end) => (
             breaks.saturating_add(end).saturating_add(FIELDS_LEN_MAX),
             refusal(431, "fields-too-large", "the header fields exceed the limit of 16 KiB"),
@@ -456,7 +466,11 @@ fn fields<'a>(
             14 if is("content-length") => {
                 let len = length_of(field.value)?;
                 if body_len.replace(len).is_some_and(|before| before != len) {
-                    return Err(refusal(400, "bad-content-length", "conflicting Content-Length headers: send only one"));
+                    return Err(refusal(
+                        400,
+                        "bad-content-length",
+                        "conflicting Content-Length headers: send only one",
+                    ));
                 }
             }
             16 if is("content-encoding") => request.content_encoding = Some(field.value),
@@ -496,7 +510,8 @@ fn refusal_of_coding(coding: &[u8], version: Option<u8>) -> Refusal {
              body length is unknown";
         return refusal(400, "bad-transfer-encoding", detail);
     }
-    let detail = "the only supported Transfer-Encoding is chunked: send the body without other codings";
+    let detail =
+        "the only supported Transfer-Encoding is chunked: send the body without other codings";
     let refusal = refusal(501, "unknown-transfer-coding", detail);
     if codings.next().is_none() { for_control(refusal) } else { refusal }
 }

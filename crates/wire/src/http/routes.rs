@@ -237,10 +237,14 @@ const CONSISTENCY: Parameter = query(
     "linearizable (default), or eventual: any node with an up-to-date replica may respond; both \
      are the same on a standalone node",
 );
-const IF_MATCH: Parameter =
-    field("If-Match", "proceed only if the entry has one of these versions, or with * if it exists");
-const IF_NONE_MATCH: Parameter =
-    field("If-None-Match", "proceed only if the entry has none of these versions, or with * if it is missing");
+const IF_MATCH: Parameter = field(
+    "If-Match",
+    "proceed only if the entry has one of these versions, or with * if it exists",
+);
+const IF_NONE_MATCH: Parameter = field(
+    "If-None-Match",
+    "proceed only if the entry has none of these versions, or with * if it is missing",
+);
 const PREFIX: Parameter = query("prefix", Kind::Text, "include only keys with this prefix");
 
 macro_rules! key_routes {
@@ -499,11 +503,21 @@ const OTHERS: [Route; 11] = [
             &[(200, "the invalidations: see docs/protocol/changes.md", Body::Bytes)],
         )
     },
-    read("/livez", "live", "Checks whether the process is alive.", &[(200, "the process is alive", Body::Text)]),
+    read(
+        "/livez",
+        "live",
+        "Checks whether the process is alive.",
+        &[(200, "the process is alive", Body::Text)],
+    ),
     Route {
         parameters: &[query("verbose", Kind::Text, "include details")],
         problems: &[503],
-        ..read("/readyz", "ready", "Checks whether the node is ready to serve requests.", &[(200, "the node is ready", Body::Text)])
+        ..read(
+            "/readyz",
+            "ready",
+            "Checks whether the node is ready to serve requests.",
+            &[(200, "the node is ready", Body::Text)],
+        )
     },
     read(
         "/metrics",

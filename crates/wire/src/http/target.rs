@@ -189,7 +189,9 @@ const fn known_parameters(method: Method) -> &'static str {
         Method::Incr => ":incr accepts by=1, initial=0 and ttl=30s",
         Method::Touch => ":touch accepts ttl=30s",
         Method::FillLease => ":fill-lease accepts ttl=30s, fill_within=5s and early=1s",
-        Method::Get | Method::Head => "a read accepts consistency=eventual or consistency=linearizable",
+        Method::Get | Method::Head => {
+            "a read accepts consistency=eventual or consistency=linearizable"
+        }
         Method::Append | Method::Prepend => "this request accepts no parameters",
     }
 }

@@ -24,7 +24,8 @@ fn check<R: PartialEq + core::fmt::Debug>(
     look: impl Fn(super::decode::Request<'_>) -> R,
 ) -> Result<R, Refusal> {
     let bytes = head.as_bytes();
-    let whole = Decoder::new().decode(bytes).map(|request| look(request.expect("the head is complete")));
+    let whole =
+        Decoder::new().decode(bytes).map(|request| look(request.expect("the head is complete")));
     let mut decoder = Decoder::new();
     for len in 0..bytes.len() {
         match decoder.decode(&bytes[..len]) {
@@ -36,7 +37,10 @@ fn check<R: PartialEq + core::fmt::Debug>(
             }
         }
     }
-    assert_eq!(decoder.decode(bytes).map(|request| look(request.expect("the head is complete"))), whole);
+    assert_eq!(
+        decoder.decode(bytes).map(|request| look(request.expect("the head is complete"))),
+        whole
+    );
     whole
 }
 
@@ -329,7 +333,10 @@ fn a_repeated_read_is_what_decoding_makes_of_it() {
         let input = [b"GET /v1/keys/".to_vec(), key.collect(), tail.into()].concat();
         if let Some(Repeated { key, head_len }) = repeat.decode(&input) {
             repeated += 1;
-            let request = Decoder::new().decode(&input).expect("the head is valid").expect("the head is complete");
+            let request = Decoder::new()
+                .decode(&input)
+                .expect("the head is valid")
+                .expect("the head is complete");
             assert_eq!(request.head_len, head_len);
             assert_eq!(request.plain(&input, NamespaceId::DEFAULT), Some(Plain::read_of(key)));
         }

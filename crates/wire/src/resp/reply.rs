@@ -132,8 +132,12 @@ impl fmt::Display for ReplyError {
             Self::BadNumber => f.write_str("invalid number"),
             Self::BadLength => f.write_str("invalid length"),
             Self::LineTooLong { max } => write!(f, "a line exceeds {max} bytes"),
-            Self::TooLong { len, max } => write!(f, "a string of {len} bytes exceeds the limit of {max}"),
-            Self::TooMany { count, max } => write!(f, "an aggregate of {count} elements exceeds the limit of {max}"),
+            Self::TooLong { len, max } => {
+                write!(f, "a string of {len} bytes exceeds the limit of {max}")
+            }
+            Self::TooMany { count, max } => {
+                write!(f, "an aggregate of {count} elements exceeds the limit of {max}")
+            }
             Self::TooDeep => write!(f, "aggregates are nested more than {DEPTH_MAX} levels deep"),
         }
     }

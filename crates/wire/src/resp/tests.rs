@@ -40,10 +40,17 @@ fn decode_in_pieces(bytes: &[u8], cuts: &[usize], limits: Limits) -> Meaning {
                         );
                     }
                     at += used;
-                    assert_eq!(decoder.missing_len(&[], limits), 0, "the decoder is between commands");
+                    assert_eq!(
+                        decoder.missing_len(&[], limits),
+                        0,
+                        "the decoder is between commands"
+                    );
                 }
                 Ok(Decoded::Inline { line, used }) => {
-                    assert!(used > line.len() && used <= input.len(), "the line is within the input");
+                    assert!(
+                        used > line.len() && used <= input.len(),
+                        "the line is within the input"
+                    );
                     let mut text = Vec::new();
                     if let Err(error) = words(&input[line], &mut text, &mut ranges) {
                         return (commands, Some(error));

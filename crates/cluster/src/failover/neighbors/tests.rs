@@ -45,7 +45,8 @@ fn random_command(map: &Map, prng: &mut Prng) -> Option<Command> {
     let batch = Batch { slots, as_of: map.idx };
     let config: &SlotConfig = map.slot(Slot::new(first)?);
     let mut one_of = |members: Vec<Member>| {
-        let at = usize::try_from(prng.below(members.len().max(1) as u64)).expect("the index fits in usize");
+        let at = usize::try_from(prng.below(members.len().max(1) as u64))
+            .expect("the index fits in usize");
         members.get(at).copied()
     };
     let (live, in_sync) = (one_of(map.members().collect())?, one_of(config.isr.to_vec())?);
@@ -96,7 +97,10 @@ fn peers_are_those_of_every_slot() {
             }
             let others = map.members().count().saturating_sub(1);
             for member in map.members() {
-                assert!(peers(map, member).len() >= others.min(8), "{member} has too few observers");
+                assert!(
+                    peers(map, member).len() >= others.min(8),
+                    "{member} has too few observers"
+                );
             }
         });
         assert!(known.len() > 14, "some nodes registered more than once");

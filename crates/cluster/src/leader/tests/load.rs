@@ -92,7 +92,8 @@ fn skewed(slots: u16, all: u64, seed: u64) -> Costs {
     let mut prng = Prng::new(seed);
     let mut order: Vec<u16> = (0..slots).collect();
     for last in (1..order.len()).rev() {
-        order.swap(last, usize::try_from(prng.below(last as u64 + 1)).expect("index fits in usize"));
+        order
+            .swap(last, usize::try_from(prng.below(last as u64 + 1)).expect("index fits in usize"));
     }
     let sum: u64 = (1..=u64::from(slots)).map(|rank| 1_000_000 / rank).sum();
     let ranks = order.into_iter().zip(1u64..);
@@ -116,7 +117,10 @@ fn a_static_load_is_evened_out_and_nothing_moves_after_that() {
         );
         let mut moved = SlotSet::default();
         for decision in &decisions {
-            assert!(decision.chosen.level <= decision.before(), "a decision must not raise the level");
+            assert!(
+                decision.chosen.level <= decision.before(),
+                "a decision must not raise the level"
+            );
             for slot in decision.shifts.iter().flat_map(|shift| shift.slots.iter()) {
                 assert!(!moved.contains(slot), "{slot:?} moved twice");
                 moved.insert(slot);
@@ -125,8 +129,14 @@ fn a_static_load_is_evened_out_and_nothing_moves_after_that() {
         let last = decisions.iter().rfind(|decision| decision.chosen.means != Means::Nothing);
         if let Some(last) = last {
             let measured = last.outcome.expect("the outcome was recorded");
-            let Outcome::Measured { level } = measured else { panic!("the outcome should be measured") };
-            assert!(level.abs_diff(last.chosen.level) <= 1, "measured {level}, predicted {:?}", last.chosen);
+            let Outcome::Measured { level } = measured else {
+                panic!("the outcome should be measured")
+            };
+            assert!(
+                level.abs_diff(last.chosen.level) <= 1,
+                "measured {level}, predicted {:?}",
+                last.chosen
+            );
         }
         assert_eq!(led.bear(150, &costs), [], "seed {seed}: the balancer should have converged");
     }
@@ -269,7 +279,8 @@ fn what_came_of_a_decision_is_not_told_when_nodes_came_or_went_meanwhile() {
             led.apply(Command::SetNode { node: NodeId(2), state, weight: Weight::ONE });
             led.lead = Lead::new(led.now, FOUNDER, TERM);
         } else {
-            let (name, announced) = (NodeName::new("n5").expect("valid name"), Box::new(announced(5)));
+            let (name, announced) =
+                (NodeName::new("n5").expect("valid name"), Box::new(announced(5)));
             led.apply(Command::Register { name, after: Incarnation(0), announced });
         }
         led.bear(60, &costs);

@@ -56,7 +56,11 @@ impl Log {
         assert_eq!(Map::from_bytes(&self.map.to_bytes()).as_ref(), Ok(&self.map));
         let changed: SlotSet = self.map.changed_since(&before).collect();
         for slot in changed.iter() {
-            assert_eq!(self.map.slot(slot).ver, idx, "a changed slot records the index of the change");
+            assert_eq!(
+                self.map.slot(slot).ver,
+                idx,
+                "a changed slot records the index of the change"
+            );
         }
         before.idx = idx;
         before != self.map
@@ -116,7 +120,10 @@ fn a_member_is_declared_dead_in_the_term_it_was_measured_in() {
     assert!(!log.map.is_alive(dead) && !log.map.is_proven_dead(dead));
     assert!(!log.apply(Command::DeclareDead { member: dead, term: None }), "already dead");
     assert!(log.register("n2", 1, 22), "a new process takes the name");
-    assert!(!log.apply(Command::DeclareDead { member: dead, term: None }), "the command names the old incarnation");
+    assert!(
+        !log.apply(Command::DeclareDead { member: dead, term: None }),
+        "the command names the old incarnation"
+    );
 }
 
 /// A member that was partitioned before auto-reset was enabled keeps serving, so its slots must not
@@ -137,7 +144,10 @@ fn silence_ends_only_who_knows_that_it_needs_a_metadata_lease() {
     log.apply(switch(false));
     log.apply(switch(true));
     assert!(!log.apply(late), "the confirmation predates the latest change of the setting");
-    assert!(log.register("n3", 0, 3) && log.map.is_leased(member(3)), "a later member already has the setting");
+    assert!(
+        log.register("n3", 0, 3) && log.map.is_leased(member(3)),
+        "a later member already has the setting"
+    );
     assert!(log.apply(Command::Leased { by: member(2), as_of: log.map.idx }));
     assert!(log.apply(death()));
 }
@@ -154,8 +164,16 @@ fn nodes_are_replaced_under_new_names_without_end() {
         assert!(log.apply(Command::DeclareDead { member: member(node), term: None }));
     }
     let known: Vec<u32> = log.map.nodes().map(|(id, _)| id.0).collect();
-    assert_eq!(known.len(), 2 + NODES_DEAD_MAX, "the first node, the newest dead nodes and the last node remain");
-    assert_eq!((known[0], known[1], known.last()), (1, 5, Some(&last)), "node 5 is kept because it has a replica");
+    assert_eq!(
+        known.len(),
+        2 + NODES_DEAD_MAX,
+        "the first node, the newest dead nodes and the last node remain"
+    );
+    assert_eq!(
+        (known[0], known[1], known.last()),
+        (1, 5, Some(&last)),
+        "node 5 is kept because it has a replica"
+    );
 }
 
 #[test]
@@ -171,7 +189,10 @@ fn a_primary_removes_a_backup_of_the_configuration_it_knows() {
     assert!(!remove(&mut log, FOUNDER, FOUNDER, now), "the primary cannot remove itself");
     assert!(!remove(&mut log, FOUNDER, member(3), now), "the member is not in sync");
     let old = MapIdx(log.map.slot(SLOT).ver.0 - 1);
-    assert!(!remove(&mut log, FOUNDER, member(2), old), "the command predates the slot's last change");
+    assert!(
+        !remove(&mut log, FOUNDER, member(2), old),
+        "the command predates the slot's last change"
+    );
     assert!(remove(&mut log, FOUNDER, member(2), now));
     assert_eq!(log.map.slot(SLOT).isr[..], [FOUNDER]);
     log.add(SLOT, member(2));
@@ -191,7 +212,10 @@ fn an_in_sync_backup_takes_over_and_nobody_else() {
     let config = log.map.slot(SLOT).clone();
     assert_eq!((config.primary, config.epoch), (Some(member(2)), epoch.next()));
     assert!(config.isr[..] == [member(2)] && !config.is_clean);
-    assert!(!log.apply(Command::TakeOver { batch, by: member(2) }), "a repeated command is skipped");
+    assert!(
+        !log.apply(Command::TakeOver { batch, by: member(2) }),
+        "a repeated command is skipped"
+    );
 }
 
 #[test]
@@ -212,7 +236,11 @@ fn who_was_filled_in_this_stint_is_added() {
     assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), Some(stint));
     let batch = log.batch(SLOT);
     assert!(log.apply(Command::SetFilling { batch, members: vec![member(3), member(2)], term }));
-    assert_eq!(log.map.slot(SLOT).transfer_id_of(member(2)), Some(stint), "the target keeps its transfer id");
+    assert_eq!(
+        log.map.slot(SLOT).transfer_id_of(member(2)),
+        Some(stint),
+        "the target keeps its transfer id"
+    );
     let add = |log: &mut Log, by, who, stint| {
         let batch = log.batch(SLOT);
         log.apply(Command::AddReplica { batch, by, who, transfer_id: stint })
@@ -275,7 +303,10 @@ fn a_member_resigns_its_copy_and_a_live_one_follows() {
     let config = log.map.slot(SLOT);
     assert!(config.isr.is_empty() && config.primary == Some(member(2)) && config.epoch == epoch);
     let batch = log.batch(SLOT);
-    assert!(log.apply(Command::Reset { batch, to: member(3), term: TERM }), "the slot has no replicas");
+    assert!(
+        log.apply(Command::Reset { batch, to: member(3), term: TERM }),
+        "the slot has no replicas"
+    );
 }
 
 #[test]

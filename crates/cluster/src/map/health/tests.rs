@@ -77,7 +77,9 @@ fn where_a_slot_is_has_a_reason() {
 
     let settings = Settings { replicas: 1, ..map.settings };
     apply(&mut map, Command::SetCluster { settings });
-    let of_second = Slot::all().find(|slot| natural(&map, *slot) == [SECOND]).expect("the second node has a share of the ring");
+    let of_second = Slot::all()
+        .find(|slot| natural(&map, *slot) == [SECOND])
+        .expect("the second node has a share of the ring");
     let batch = Batch { slots: SlotSet::all(), as_of: map.idx };
     apply(
         &mut map,

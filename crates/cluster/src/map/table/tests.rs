@@ -54,7 +54,8 @@ fn a_table_says_what_a_list_would() {
             let is_late = |config: &SlotConfig| config.epoch > Epoch(2);
             let late = Slot::all().filter(|slot| is_late(&list[slot.index()])).collect();
             assert!(table.slots_where(is_late) == late);
-            let back = usize::try_from(prng.below(versions.len() as u64)).expect("index fits in usize");
+            let back =
+                usize::try_from(prng.below(versions.len() as u64)).expect("index fits in usize");
             let (older, before) = &versions[back];
             let log2 = [0, 1, 4, 6, 9][back % 5];
             let shard = back % (1 << log2);

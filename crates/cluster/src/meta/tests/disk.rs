@@ -73,7 +73,8 @@ fn torn_tail_is_cut_wherever_it_is_torn() {
     let (bytes, ends) = with(&[more(&[(3, 2)], hard(2, 2)), more(&[(4, 2), (5, 2)], hard(2, 3))]);
     for end in ends[0]..bytes.len() {
         let recovered = recover(&bytes[..end], ANY).expect("a torn tail is ignored");
-        let whole = ends.iter().filter(|&&at| at <= end).max().expect("at least one record is complete");
+        let whole =
+            ends.iter().filter(|&&at| at <= end).max().expect("at least one record is complete");
         assert_eq!(recovered.len, *whole);
     }
     // Blocks that never reached the disk read as zeros.
@@ -130,7 +131,11 @@ fn other_files_are_refused_by_name() {
         bytes[MAGIC.len()..][..2].copy_from_slice(&version.to_le_bytes());
         bytes
     };
-    assert_eq!(recover(&of_version(VERSION_MIN), ANY), recover(&bytes, ANY), "the oldest version is still readable");
+    assert_eq!(
+        recover(&of_version(VERSION_MIN), ANY),
+        recover(&bytes, ANY),
+        "the oldest version is still readable"
+    );
     for found in [VERSION_MIN - 1, VERSION + 1] {
         assert_eq!(fault(&of_version(found)), Fault::Version { found });
     }
@@ -154,7 +159,10 @@ fn records_that_do_not_fit_are_refused() {
         (more(&[], hard(u64::MAX, 1)), "term is out of range"),
         (more(&[], hard(1, 1)), "the term or commit index decreased, or the vote changed"),
         (more(&[], hard(2, 0)), "the term or commit index decreased, or the vote changed"),
-        (more(&[], Hard { vote: RaftId(2), ..hard(2, 1) }), "the term or commit index decreased, or the vote changed"),
+        (
+            more(&[], Hard { vote: RaftId(2), ..hard(2, 1) }),
+            "the term or commit index decreased, or the vote changed",
+        ),
     ];
     for (record, what) in cases {
         assert_eq!(fault(&with(&[record]).0), Fault::Incoherent { what });

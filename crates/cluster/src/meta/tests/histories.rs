@@ -57,7 +57,9 @@ fn who_voted_and_crashed_does_not_vote_again() {
     let mut world = three(6, Durability::Disk);
     let (old, others) = leader_and_others(&world);
     let [_, voter] = is_replaced(&mut world, [others[0], others[1]]);
-    world.until(PATIENCE, |world| !world.log(old).is_leader()).expect("the isolated leader steps down");
+    world
+        .until(PATIENCE, |world| !world.log(old).is_leader())
+        .expect("the isolated leader steps down");
     world.crash(voter);
     world.restart(voter);
     // The old leader campaigns for a term that already has a leader.

@@ -175,7 +175,10 @@ fn heal(world: &mut World, seed: u64) {
         is_done && world.hosts.keys().all(|&id| world.log(id).map().idx == log.map().idx)
     };
     let took = world.until(10_000_000, is_equal);
-    assert!(took.is_some(), "seed {seed}: maps did not converge after the faults ended: {world:#?}");
+    assert!(
+        took.is_some(),
+        "seed {seed}: maps did not converge after the faults ended: {world:#?}"
+    );
     let leader = world.established().expect("a leader exists");
     let before = world.log(leader).map().idx;
     let is_taken =

@@ -459,7 +459,9 @@ fn vote_is_given_to_a_candidate_that_this_log_does_not_know_yet() {
     for id in [1, 2, 3].map(RaftId).into_iter().filter(|&id| id != follower) {
         world.crash(id);
     }
-    world.until(2_000_000, |world| world.log(follower).leader().is_none()).expect("the follower loses its leader");
+    world
+        .until(2_000_000, |world| world.log(follower).leader().is_none())
+        .expect("the follower loses its leader");
     let term = world.log(follower).term() + 1;
     let (idx, log_term) = (world.log(follower).last_idx() + 1, term - 1);
     let body = Body::VoteRequest { idx, log_term, commit: 0, commit_term: 0, kind: Vote::Real };

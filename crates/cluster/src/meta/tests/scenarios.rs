@@ -132,7 +132,9 @@ fn dead_voter_is_swapped_for_a_learner_in_one_joint_change() {
     world.crash(dead);
     let new = world.join(4, Durability::Disk);
     world.change_members(&[Change::AddLearner { id: new }]);
-    world.until(5_000_000, |world| world.log(new).map().idx.0 > 0).expect("the learner receives the map");
+    world
+        .until(5_000_000, |world| world.log(new).map().idx.0 > 0)
+        .expect("the learner receives the map");
     world.change_members(&[Change::Remove { id: dead }, Change::AddVoter { id: new }]);
     let leader = world.established().expect("a leader exists");
     assert!(!world.log(leader).membership().contains(dead));
@@ -179,7 +181,9 @@ fn vote_is_kept_across_a_restart() {
     for id in [1, 2].map(RaftId) {
         world.crash(id);
     }
-    world.until(2_000_000, |world| world.log(voter).leader().is_none()).expect("the voter loses its leader");
+    world
+        .until(2_000_000, |world| world.log(voter).leader().is_none())
+        .expect("the voter loses its leader");
     world.until(1_000_000, |world| !world.log(voter).is_persisting()).expect("the write finishes");
     let (term, idx) = (world.log(voter).term() + 3, world.log(voter).last_idx() + 1);
     let ask = |world: &mut World, from: RaftId| {
@@ -228,7 +232,9 @@ fn reads_are_confirmed_at_leader_follower_and_learner() {
     let mut world = three(10, Durability::Memory);
     let learner = world.join(4, Durability::Memory);
     world.change_members(&[Change::AddLearner { id: learner }]);
-    world.until(5_000_000, |world| world.log(learner).map().idx.0 > 0).expect("the learner receives the map");
+    world
+        .until(5_000_000, |world| world.log(learner).map().idx.0 > 0)
+        .expect("the learner receives the map");
     let leader = world.established().expect("a leader exists");
     world.until(1_000_000, |world| world.propose(leader, 3)).expect("accepted");
     world.run(50_000);
@@ -330,7 +336,9 @@ fn leader_that_an_earlier_leader_removed_steps_down() {
                 .is_some_and(|outcome| outcome.is_ok())
         });
         let last = world.log(leader).last_idx();
-        world.until(1_000_000, |world| world.log(next).last_idx() == last).expect("the voter receives the entry");
+        world
+            .until(1_000_000, |world| world.log(next).last_idx() == last)
+            .expect("the voter receives the entry");
         world.run(5_000);
         world.crash(leader);
         world.campaign_at(world.now + 1_000, next);
@@ -441,7 +449,9 @@ fn gap_in_observed_entries_asks_for_what_is_missing() {
     let id = world.found(1, Durability::Memory);
     let mut map = std::sync::Arc::clone(world.log(id).map());
     (0..3).for_each(|number| assert!(world.propose(id, number)));
-    let Since::Entries(entries) = world.log(id).since(map.idx) else { panic!("the history should have all entries") };
+    let Since::Entries(entries) = world.log(id).since(map.idx) else {
+        panic!("the history should have all entries")
+    };
     let have = map.idx;
     assert_eq!(observe(&mut map, &entries[1]), Ok(Observed::Gap { have }));
     assert!(matches!(observe(&mut map, &entries[0]), Ok(Observed::Applied { .. })));

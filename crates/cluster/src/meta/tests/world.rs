@@ -193,7 +193,11 @@ impl World {
         host.reads.extend(out.reads.iter().map(|read| (read.context, read.idx.0)));
         host.maps_received += u64::from(out.is_map_replaced);
         if let Some(persist) = out.persist {
-            assert_eq!(host.durability, Some(Durability::Disk), "an in-memory log never writes to disk");
+            assert_eq!(
+                host.durability,
+                Some(Durability::Disk),
+                "an in-memory log never writes to disk"
+            );
             host.writing = Some(persist);
             let life = host.life;
             self.push(self.now + disk_delay, Event::Written { id, life });
@@ -338,7 +342,8 @@ impl World {
         let log = match &host.file {
             Some(file) => {
                 let expected = Expected { raft_id: Some(id), cluster: Some(CLUSTER) };
-                let recovered = disk::recover(file, expected).expect("a crash leaves a recoverable file");
+                let recovered =
+                    disk::recover(file, expected).expect("a crash leaves a recoverable file");
                 MetaLog::recover(self.seed, &recovered)
             }
             None => MetaLog::join(id, self.seed, durability),

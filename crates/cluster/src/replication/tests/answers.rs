@@ -32,7 +32,10 @@ pub(super) fn check_generations(all: &Answers) {
 pub(super) fn check_order(of: &(Slot, u64, Generation), answers: &[Answer]) {
     let mut made = BTreeSet::new();
     for answer in answers.iter().filter(|answer| !answer.is_read) {
-        assert!(made.insert(answer.value), "{of:?}: two increments returned the value of {answer:?}");
+        assert!(
+            made.insert(answer.value),
+            "{of:?}: two increments returned the value of {answer:?}"
+        );
     }
     let mut by_end: Vec<&Answer> = answers.iter().collect();
     by_end.sort_by_key(|answer| answer.ended);

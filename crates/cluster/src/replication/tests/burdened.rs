@@ -245,7 +245,10 @@ fn a_void_copy_serves_its_slot_anew_though_it_learns_of_resignation_and_reset_at
     let added =
         decide(&|batch| Command::AddReplica { batch, by: FOUNDER, who: me, transfer_id: stint });
     replicas.set_view(at(1), added, store, out);
-    assert!(replicas.replica(slot).is_void, "the map lists it as in sync, but its transfer never finished");
+    assert!(
+        replicas.replica(slot).is_void,
+        "the map lists it as in sync, but its transfer never finished"
+    );
 
     decide(&|batch| Command::Resign { batch, by: me });
     decide(&|batch| Command::Resign { batch, by: FOUNDER });

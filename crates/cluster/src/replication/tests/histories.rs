@@ -247,7 +247,11 @@ fn a_copy_that_failed_a_check_is_given_up_and_made_anew() {
     stage.spoil(b);
     stage.run(100);
     assert!(!is_copied(&stage), "the invalid replica resigned");
-    assert_eq!(stage.answer(ticket), Some(Release::Done), "the write does not wait for the invalid replica");
+    assert_eq!(
+        stage.answer(ticket),
+        Some(Release::Done),
+        "the write does not wait for the invalid replica"
+    );
     stage.fill(b);
     stage.run(500);
     assert!(is_copied(&stage));

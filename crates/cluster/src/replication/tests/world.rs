@@ -225,7 +225,11 @@ impl World {
         for slot in slots() {
             let config = self.map.slot(slot).clone();
             let replicas = usize::from(self.map.settings.replicas).min(self.nodes.len());
-            assert_eq!(config.isr.len(), replicas, "slot {slot:?} is not fully replicated: {config:?}");
+            assert_eq!(
+                config.isr.len(),
+                replicas,
+                "slot {slot:?} is not fully replicated: {config:?}"
+            );
             let primary = &self.nodes[&config.primary.expect("the slot has a primary")];
             assert_eq!(primary.replicas.role(slot), Role::Primary(Phase::Serving));
             for member in &config.isr {
@@ -234,7 +238,10 @@ impl World {
                     copy.store.values.get(&(slot, key)) == primary.store.values.get(&(slot, key))
                 };
                 let is_idle = copy.replicas.last(slot) == primary.replicas.last(slot);
-                assert!(!is_idle || (0..KEYS).all(same), "replicas with equal logs have equal state");
+                assert!(
+                    !is_idle || (0..KEYS).all(same),
+                    "replicas with equal logs have equal state"
+                );
             }
         }
         self.nodes.values().for_each(|node| node.replicas.check_invariants());
@@ -317,7 +324,10 @@ impl World {
         for event in out.events {
             match event {
                 Event::Release { ticket, release } => {
-                    released.push((node.tickets.remove(&ticket).expect("each ticket is released once"), release));
+                    released.push((
+                        node.tickets.remove(&ticket).expect("each ticket is released once"),
+                        release,
+                    ));
                 }
                 Event::Void { slot, check } => panic!("{me} {slot:?} failed check {check}"),
                 Event::Ready { .. } | Event::Deposed { .. } => {}

@@ -166,7 +166,11 @@ impl<'a> Answer<'a> {
             }
             UpdateError::TooLarge { .. } => self.problem(&too_large()),
             UpdateError::KeyTooLong { .. } => {
-                self.simple_problem(413, "key-too-long", "the key exceeds the limit of 65535 bytes");
+                self.simple_problem(
+                    413,
+                    "key-too-long",
+                    "the key exceeds the limit of 65535 bytes",
+                );
             }
         }
     }

@@ -39,10 +39,18 @@ pub(super) fn incr<C: ShardLocks>(
         }
         Ok(Err(NotAdded::Condition(before))) => answer.precondition_failed(before),
         Ok(Err(NotAdded::Overflow)) => {
-            answer.simple_problem(409, "overflow", "the counter would overflow a signed 64-bit integer");
+            answer.simple_problem(
+                409,
+                "overflow",
+                "the counter would overflow a signed 64-bit integer",
+            );
         }
         Ok(Err(NotAdded::NotInteger)) => {
-            answer.simple_problem(409, "not-an-integer", "the value is not a signed 64-bit integer");
+            answer.simple_problem(
+                409,
+                "not-an-integer",
+                "the value is not a signed 64-bit integer",
+            );
         }
         Err(error) => answer.failed(error),
     }

@@ -74,7 +74,11 @@ fn a_leader_that_registers_anew_is_known_by_its_new_incarnation_in_the_same_term
     let mut core = joining(&founded());
     assert_eq!(told_leader(&mut core, 4, FOUNDER), Some(FOUNDER));
     assert_eq!(told_leader(&mut core, 4, AGAIN), Some(AGAIN));
-    assert_eq!(told_leader(&mut core, 4, FOUNDER), Some(AGAIN), "the old incarnation must not replace the new one");
+    assert_eq!(
+        told_leader(&mut core, 4, FOUNDER),
+        Some(AGAIN),
+        "the old incarnation must not replace the new one"
+    );
 }
 
 #[test]
@@ -444,7 +448,11 @@ fn who_cannot_trust_its_clock_earns_its_leases_anew() {
     core.step(Instant(2), Input::ClockJumped, &mut Vec::new());
     assert_eq!(core.view().leases.held_until(B), Instant(0));
     beat(&mut core, Beat::Answer { id, idx });
-    assert_eq!(core.view().leases.held_until(B), Instant(0), "replies to earlier requests are ignored");
+    assert_eq!(
+        core.view().leases.held_until(B),
+        Instant(0),
+        "replies to earlier requests are ignored"
+    );
     let id = ask(&mut core, 3);
     beat(&mut core, Beat::Answer { id, idx });
     assert!(core.view().leases.held_until(B) > Instant(0));

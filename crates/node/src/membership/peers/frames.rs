@@ -193,7 +193,9 @@ mod tests {
             while !reader.is_empty() {
                 let message = Message::decode(&mut reader).expect("frames contain whole messages");
                 let next = &mut next[usize::from(to == member(2))];
-                let Body::TransferPart { number, .. } = message.body else { panic!("expected a transfer part") };
+                let Body::TransferPart { number, .. } = message.body else {
+                    panic!("expected a transfer part")
+                };
                 assert_eq!(number, *next);
                 // Every third message goes to the second member.
                 *next += if to == member(2) { 3 } else { number % 3 };

@@ -47,7 +47,8 @@ fn who_has_moved_is_dialled_where_it_is_though_it_spoke_before_the_map_told_of_i
             Some((connection, address.to_string()))
         })
     };
-    let (connection, address) = dialled(&mut peers, Instant(1), &map).expect("a connection is attempted");
+    let (connection, address) =
+        dialled(&mut peers, Instant(1), &map).expect("a connection is attempted");
     assert_eq!(address, "b:1", "the map has only the old address");
     peers.refused(Instant(1), connection, &mut Vec::new());
     register(&mut map, 2, "b:2");
@@ -67,7 +68,9 @@ fn requests_and_answers_that_come_before_a_connection_are_all_sent_on_it() {
     for number in 0..count {
         peers.send_request(now, (other, number.to_le_bytes().to_vec()), &map, &mut out);
     }
-    let [PeerOut::Connect { connection, .. }] = out[..] else { panic!("expected one connection attempt: {out:?}") };
+    let [PeerOut::Connect { connection, .. }] = out[..] else {
+        panic!("expected one connection attempt: {out:?}")
+    };
     out.clear();
     peers.opened(now, connection, &mut out);
     let sent = out.iter().filter_map(|it| {

@@ -124,9 +124,10 @@ impl Conditional {
             _ if is_declined && is_untouched => self.declined(),
             Some(failed) if is_untouched => failed.reply(),
             Some(failed) => Next::in_doubt(self.tally, &failed.cause()),
-            None if is_declined => {
-                Next::in_doubt(self.tally, "a key was modified concurrently and was not overwritten")
-            }
+            None if is_declined => Next::in_doubt(
+                self.tally,
+                "a key was modified concurrently and was not overwritten",
+            ),
             None => self.go_on(),
         }
     }

@@ -88,12 +88,20 @@ fn replies_leave_in_the_order_of_their_requests() {
     world.backlog.push_ready(b"second;", &[], 0, world.now);
     world.push(9, commits(1, true), "third;");
     assert_eq!(world.backlog.release(9, Release::Done), Progress::All);
-    assert_eq!(world.backlog.release(7, Release::Done), Progress::Nothing, "one commit is still pending");
+    assert_eq!(
+        world.backlog.release(7, Release::Done),
+        Progress::Nothing,
+        "one commit is still pending"
+    );
     world.leaves("");
     assert_eq!(world.backlog.release(8, Release::Done), Progress::All);
     world.leaves("first;second;third;");
     assert!(world.backlog.is_empty() && world.backlog.held_len() == 0);
-    assert_eq!(world.backlog.release(8, Release::Done), Progress::Nothing, "a ticket is released only once");
+    assert_eq!(
+        world.backlog.release(8, Release::Done),
+        Progress::Nothing,
+        "a ticket is released only once"
+    );
 }
 
 /// Queues a run of pipelined writes whose tickets start at `first`.
@@ -104,7 +112,10 @@ fn writes(world: &mut World, first: u32, texts: &[&str]) {
         assert!(waiting.join(all.len(), text.len()), "the replies have the same length");
         all.push_str(text);
     }
-    assert!(!waiting.join(all.len(), texts[0].len() + 1), "a reply of another length needs its own entry");
+    assert!(
+        !waiting.join(all.len(), texts[0].len() + 1),
+        "a reply of another length needs its own entry"
+    );
     world.backlog.push(waiting, all.as_bytes(), &[], 0, world.now);
 }
 
@@ -113,11 +124,19 @@ fn replies_of_writes_that_came_together_leave_as_far_as_they_are_committed() {
     let mut world = World::new();
     writes(&mut world, 5, &["a;", "b;", "c;", "d;"]);
     world.push(9, commits(1, true), "e;");
-    assert_eq!(world.backlog.release(6, Release::Done), Progress::Nothing, "an earlier write is pending");
+    assert_eq!(
+        world.backlog.release(6, Release::Done),
+        Progress::Nothing,
+        "an earlier write is pending"
+    );
     world.leaves("");
     assert_eq!(world.backlog.release(5, Release::Done), Progress::Some);
     world.leaves("a;b;");
-    assert_eq!(world.backlog.release(5, Release::Done), Progress::Nothing, "the reply was already released");
+    assert_eq!(
+        world.backlog.release(5, Release::Done),
+        Progress::Nothing,
+        "the reply was already released"
+    );
     assert_eq!(world.backlog.release(8, Release::Done), Progress::Nothing);
     assert_eq!(world.backlog.release(9, Release::Done), Progress::All);
     world.leaves("");

@@ -12,7 +12,8 @@ fn a_type_is_kept_once_with_its_encoding() {
     let types = ContentTypes::default();
     assert_eq!(types.keep(None, None), Ok(OwnContentType::NONE));
     assert_eq!(types.fields(ContentType::NONE), None);
-    let json = types.keep(Some(b"application/json"), None).expect("the content type is short enough");
+    let json =
+        types.keep(Some(b"application/json"), None).expect("the content type is short enough");
     assert_eq!(types.keep(Some(b" application/json"), None), Ok(json.clone()));
     assert_eq!(fields(&types, &json), "content-type: application/json\r\n");
     let packed = types.keep(None, Some(b"gzip")).expect("the content type is short enough");
@@ -27,7 +28,8 @@ fn what_no_row_is_left_for_is_kept_as_text() {
     let types = ContentTypes::default();
     for number in 0..CONTENT_TYPES_MAX + 10 {
         let (name, encoding) = (format!("x/{number}"), (number % 2 == 0).then_some(&b"br"[..]));
-        let kept = types.keep(Some(name.as_bytes()), encoding).expect("the content type is short enough");
+        let kept =
+            types.keep(Some(name.as_bytes()), encoding).expect("the content type is short enough");
         let is_row = matches!(kept, OwnContentType::Row(_));
         assert_eq!(is_row, number < CONTENT_TYPES_MAX, "{name}");
         let encoding = if number % 2 == 0 { "content-encoding: br\r\n" } else { "" };

@@ -18,7 +18,8 @@ fn deadlines_of(prng: &mut Prng) -> Deadlines {
 #[test]
 fn what_was_changed_is_read_as_it_was() {
     let types = ContentTypes::default();
-    let known = types.keep(Some(b"text/css"), Some(b"br")).expect("the content type is short enough");
+    let known =
+        types.keep(Some(b"text/css"), Some(b"br")).expect("the content type is short enough");
     for seed in 0..200 {
         let mut prng = Prng::new(seed);
         let clock = UnixTime(prng.below(1 << 42));
@@ -29,8 +30,10 @@ fn what_was_changed_is_read_as_it_was() {
         let deadlines: Vec<Deadlines> = keys.iter().map(|_| deadlines_of(&mut prng)).collect();
         let mut expected = Vec::new();
         for (number, key) in keys.iter().enumerate() {
-            let (namespace, deadlines) =
-                (NamespaceId(u16::try_from(number).expect("the value is small") * 5), deadlines[number]);
+            let (namespace, deadlines) = (
+                NamespaceId(u16::try_from(number).expect("the value is small") * 5),
+                deadlines[number],
+            );
             let version = Version(prng.below(VERSION_MAX.0));
             let kind = u8::try_from(prng.below(15)).expect("the kind fits in a u8");
             let client_flags = u32::try_from(prng.below(1 << 32)).expect("the flags fit in a u32");

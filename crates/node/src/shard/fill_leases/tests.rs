@@ -22,7 +22,8 @@ impl Wake for Bell {
 #[test]
 fn those_who_wait_are_woken_and_one_too_many_asks_again_soon() {
     let config = EngineConfig { limit: 64 << 20, cores: 1, value_len_max: None };
-    let mut leases = Leases::new(Budget::new(&Geometry::new(&config).expect("the memory limit is valid")));
+    let mut leases =
+        Leases::new(Budget::new(&Geometry::new(&config).expect("the memory limit is valid")));
     let now = Now { instant: Instant(1), unix_micros: 1_800_000_000_000_000 };
     let place = |name: &[u8]| (NamespaceId::DEFAULT, HashSeed::new(7).key(name));
     let within = Duration::from_secs(5);

@@ -33,7 +33,8 @@ impl World {
 
     fn pass(&mut self, time: Duration) {
         self.now.instant = self.now.instant.after(time);
-        self.now.unix_micros += u64::try_from(time.as_micros()).expect("the duration fits in a u64");
+        self.now.unix_micros +=
+            u64::try_from(time.as_micros()).expect("the duration fits in a u64");
     }
 
     fn change(&self, key: &str, decision: Decision<'_>) {
@@ -212,8 +213,11 @@ fn two_who_ask_in_turn_are_both_told() {
 #[test]
 fn news_are_read_as_they_were_written_and_nothing_else_is() {
     let mut prng = Prng::new(1);
-    let mut slot = || Slot::new(u16::try_from(prng.below(SLOTS.into())).expect("the slot number fits in a u16"));
-    let changed: Vec<(Slot, u8)> = (1..200).map(|parts| (slot().expect("the slot number is valid"), parts)).collect();
+    let mut slot = || {
+        Slot::new(u16::try_from(prng.below(SLOTS.into())).expect("the slot number fits in a u16"))
+    };
+    let changed: Vec<(Slot, u8)> =
+        (1..200).map(|parts| (slot().expect("the slot number is valid"), parts)).collect();
     let news = Invalidations {
         cluster: ClusterId(u128::MAX - 5),
         next: Position { process: u64::MAX, number: 3 },

@@ -99,7 +99,8 @@ fn a_walk_makes_an_equal_copy() {
         let hard = prng.chance(1, 3).then(|| START.unix().after(Duration::from_secs(60)));
         let content_type = if number % 2 == 0 { css.borrow() } else { ContentType::NONE };
         let decision = put(&value, Deadlines { hard, soft: None }, content_type);
-        from.update(key(*namespace, name.as_bytes()), START, |_| decision).expect("enough memory is free");
+        from.update(key(*namespace, name.as_bytes()), START, |_| decision)
+            .expect("enough memory is free");
     }
     let mut cursor = None;
     let (mut steps, mut together) = (0, 0);
@@ -121,7 +122,9 @@ fn a_walk_makes_an_equal_copy() {
             together = together.max(changes.len());
         }
         to.with_copies(START, |_, store, _| store.set_kept(slot, Kept::Backup));
-        effects.iter().for_each(|effect| apply(&mut to, slot, effect).expect("enough memory is free"));
+        effects
+            .iter()
+            .for_each(|effect| apply(&mut to, slot, effect).expect("enough memory is free"));
         steps += 1;
         if cursor.is_none() {
             break;
@@ -307,7 +310,11 @@ fn the_clock_of_a_slot_goes_on_with_another_primary() {
         store.observe(slot, Stamp { clock_us: told, version: 9 });
         store.set_kept(slot, Kept::Primary);
     });
-    assert_eq!(to.clock(slot, START), later(ahead).unix(), "the clock continues from the reported time");
+    assert_eq!(
+        to.clock(slot, START),
+        later(ahead).unix(),
+        "the clock continues from the reported time"
+    );
     assert_eq!(to.clock(Slot::of_key(b"b"), START), START.unix(), "other slots are unaffected");
     assert_eq!(to.tick_copies(START), ahead, "the offset is reported");
     let mut before = to.clock(slot, START);
@@ -352,7 +359,11 @@ fn a_backup_whose_clock_has_caught_up_does_not_put_its_slots_ahead() {
         to.with_copies(ms(own), |_, store, _| store.observe(slot, Stamp { clock_us, version: 0 }));
     }
     to.with_copies(ms(2000), |_, store, _| store.set_kept(slot, Kept::Primary));
-    assert_eq!(to.clock(slot, ms(2000)), ms(2000).unix(), "a handover must not expire entries early");
+    assert_eq!(
+        to.clock(slot, ms(2000)),
+        ms(2000).unix(),
+        "a handover must not expire entries early"
+    );
 }
 
 #[test]
@@ -478,8 +489,13 @@ fn a_reply_waits_as_its_namespace_says() {
     assert_eq!(may_read, [Err(Admission::Held), Ok(()), Ok(())]);
     assert_eq!([strict, relaxed].map(|namespace| first.confirm(slot, namespace, now)), [None; 2]);
     let confirmed = first.confirm(slot, confirm, now).expect("the backup must confirm the read");
-    assert_eq!(first.confirm(slot, confirm, now), Some(confirmed), "one confirmation covers a whole batch");
-    let replicas = |first: &ShardState| first.replicas().expect("replication is enabled").commit(slot);
+    assert_eq!(
+        first.confirm(slot, confirm, now),
+        Some(confirmed),
+        "one confirmation covers a whole batch"
+    );
+    let replicas =
+        |first: &ShardState| first.replicas().expect("replication is enabled").commit(slot);
     assert!(replicas(&first) < confirmed);
     first.flush(now);
     exchange(now, &mut first, (&mut second, other));
@@ -538,7 +554,10 @@ fn what_a_node_wrote_alone_is_kept_and_given_to_the_next() {
     assert_eq!(there, usize::from(SLOTS), "all slots are ready to be added");
     for (name, written) in names.iter().zip(written) {
         let key = key(0, name.as_bytes());
-        assert!(written.is_some() && value_of(first.peek(key, START)) == written, "{name} is still on the primary");
+        assert!(
+            written.is_some() && value_of(first.peek(key, START)) == written,
+            "{name} is still on the primary"
+        );
         assert_eq!(value_of(second.peek(key, START)), written, "{name} is on the new replica");
     }
     first.replicas().expect("replication is enabled").check_invariants();

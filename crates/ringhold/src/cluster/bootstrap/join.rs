@@ -241,7 +241,11 @@ fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
     loop {
         match handshake.step(&mut input) {
             Ok(Step::Wait) => {
-                read(stream, &mut input, "timed out waiting for the handshake; the node may still be starting")?;
+                read(
+                    stream,
+                    &mut input,
+                    "timed out waiting for the handshake; the node may still be starting",
+                )?;
             }
             Ok(Step::Send(bytes)) => stream.write_all(&bytes)?,
             Ok(Step::Done(bytes)) => break stream.write_all(&bytes)?,
@@ -253,16 +257,22 @@ fn converse(stream: &mut TcpStream, secret: &Secret) -> io::Result<Control> {
         stream.write_all(&[&len.to_le_bytes(), &frame[..]].concat())?;
     }
     loop {
-        let whole = next_frame(&input).map_err(|_| io::Error::other("invalid frame in the reply"))?;
+        let whole =
+            next_frame(&input).map_err(|_| io::Error::other("invalid frame in the reply"))?;
         match whole {
             Some((frame, _)) => {
                 if let Some(theirs) = refused_by(frame) {
                     return Err(io::Error::other(OtherVersion { theirs }));
                 }
                 let control = Control::from_bytes(frame);
-                return control.map_err(|_| io::Error::other("the reply is not a Ringhold peer message"));
+                return control
+                    .map_err(|_| io::Error::other("the reply is not a Ringhold peer message"));
             }
-            None => read(stream, &mut input, "timed out waiting for the map; the node is not a cluster member yet")?,
+            None => read(
+                stream,
+                &mut input,
+                "timed out waiting for the map; the node is not a cluster member yet",
+            )?,
         }
     }
 }

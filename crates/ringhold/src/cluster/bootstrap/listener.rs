@@ -156,8 +156,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
         listener.set_nonblocking(true).expect("the socket can be made nonblocking");
         let address = listener.local_addr().expect("the listener has an address");
-        let mut foyer =
-            BootstrapListener::open(&listener, &Secret::default()).expect("the event queue can be created");
+        let mut foyer = BootstrapListener::open(&listener, &Secret::default())
+            .expect("the event queue can be created");
         let (to_main, proved) = sync_channel(1);
         let (go, to_go) = sync_channel(1);
         let dialler = std::thread::Builder::new().spawn(move || {

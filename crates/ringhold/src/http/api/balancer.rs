@@ -133,7 +133,8 @@ impl State {
                 let seen = match self.seen(map).await {
                     Ok(seen) => seen,
                     Err(why) => {
-                        let detail = format!("{why}: load balancing is suspended until all nodes report");
+                        let detail =
+                            format!("{why}: load balancing is suspended until all nodes report");
                         return self.problem(503, "not-told", &detail);
                     }
                 };
@@ -271,7 +272,8 @@ impl State {
         }
         let slot = query.strip_prefix("slot=").and_then(|number| Slot::new(number.parse().ok()?));
         let Some(slot) = slot else {
-            let detail = "specify node=NAME for a node of this cluster, or slot=NUMBER from 0 to 16383";
+            let detail =
+                "specify node=NAME for a node of this cluster, or slot=NUMBER from 0 to 16383";
             return self.problem(400, "bad-parameter", detail);
         };
         let level = seen.scales.level_of(slot);

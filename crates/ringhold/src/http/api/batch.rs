@@ -106,8 +106,9 @@ impl One {
             .ok_or("an operation requires exactly one of key and key_b64 (base64)")?;
         let takes_value = matches!(self.op, Op::Put | Op::Append | Op::Prepend);
         let body = if takes_value {
-            bytes_of(self.value.as_deref(), self.value_b64.as_deref())
-                .ok_or("put, append and prepend require exactly one of value and value_b64 (base64)")?
+            bytes_of(self.value.as_deref(), self.value_b64.as_deref()).ok_or(
+                "put, append and prepend require exactly one of value and value_b64 (base64)",
+            )?
         } else if self.value.is_some() || self.value_b64.is_some() {
             return Err("only put, append and prepend accept a value");
         } else {
@@ -144,7 +145,8 @@ impl One {
             ("if-none-match", &self.if_none_match),
         ] {
             if let Some(value) = value {
-                HeaderValue::from_str(value).map_err(|_| "header values must not contain line breaks")?;
+                HeaderValue::from_str(value)
+                    .map_err(|_| "header values must not contain line breaks")?;
                 fields.push(format!("{name}: {value}\r\n"));
             }
         }
@@ -180,10 +182,15 @@ impl State {
         let batch = match serde_json::from_slice::<Batch>(&body.bytes) {
             Ok(batch) => batch,
             Err(error) if error.to_string().starts_with(TOO_MANY) => {
-                return self.problem(413, "batch-too-large", "a batch may contain at most 1000 operations");
+                return self.problem(
+                    413,
+                    "batch-too-large",
+                    "a batch may contain at most 1000 operations",
+                );
             }
             Err(error) => {
-                let detail = format!("{}; see /openapi.json for the batch format", plain_text(&error));
+                let detail =
+                    format!("{}; see /openapi.json for the batch format", plain_text(&error));
                 return self.problem(400, "bad-batch", &detail);
             }
         };

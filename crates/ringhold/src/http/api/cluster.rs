@@ -101,8 +101,7 @@ impl State {
         let board = &self.shared.board;
         let Some(view) = board.view() else { return self.no_member() };
         if board.keepers().is_led {
-            let detail =
-                "the cluster has a quorum and a leader: a forced takeover is not needed";
+            let detail = "the cluster has a quorum and a leader: a forced takeover is not needed";
             return self.problem(409, "has-leader", detail);
         }
         let id = format!("{:032x}", view.map.cluster.0);

@@ -67,10 +67,10 @@ impl Change {
     ) -> Option<&'static str> {
         let takes_last_away = |command: &Command| matches!(command, Command::SetNode { node, state: NodeState::Standby, .. } if !has_others(map, *node));
         match (self.first.first(), &self.last) {
-            (None, _) => {
-                Some("the cluster moves these slots automatically: the operation only tracks \
-                     progress")
-            }
+            (None, _) => Some(
+                "the cluster moves these slots automatically: the operation only tracks \
+                     progress",
+            ),
             (Some(Command::DeclareDead { .. }), _) => {
                 Some("the node has been declared dead: if restarted, it joins as a new node")
             }
@@ -102,7 +102,10 @@ pub(crate) fn has_others(map: &Map, node: NodeId) -> bool {
 
 /// Returns the command that restores the state of `before` after `command`, or `None` if there is
 /// none.
-#[expect(clippy::wildcard_enum_match_arm, reason = "other commands are irreversible or not issued by operators")]
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "other commands are irreversible or not issued by operators"
+)]
 fn opposite(command: &Command, before: &Map) -> Option<Command> {
     Some(match *command {
         Command::SetNode { node, state: wanted, .. } => {

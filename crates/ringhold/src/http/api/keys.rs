@@ -76,7 +76,9 @@ impl State {
     }
 
     fn or_internal(&self, served: Option<Reply>) -> Reply {
-        served.unwrap_or_else(|| self.problem(500, "internal", "failed to parse the internal response"))
+        served.unwrap_or_else(|| {
+            self.problem(500, "internal", "failed to parse the internal response")
+        })
     }
 
     /// Retries each time the key's fill lease ends, until the status is no longer 202 or `wait` has
@@ -135,7 +137,11 @@ impl State {
             );
         };
         let Some(from) = Place::of_cursor(asked.cursor) else {
-            return self.problem(400, "bad-cursor", "invalid cursor: pass the next field of the previous page");
+            return self.problem(
+                400,
+                "bad-cursor",
+                "invalid cursor: pass the next field of the previous page",
+            );
         };
         if self.shared.shards.is_routed() {
             return match self.page_of_all(namespace, &asked).await {
@@ -170,7 +176,11 @@ impl State {
         let (id, name) = namespace;
         let subject = Subject::Keys { namespace: name, prefix: asked.prefix.clone() };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
-            return self.problem(503, "too-many-operations", "too many running operations: wait for one to finish");
+            return self.problem(
+                503,
+                "too-many-operations",
+                "too many running operations: wait for one to finish",
+            );
         };
         let task = if self.shared.shards.is_routed() {
             tokio::spawn(Arc::clone(self).clear_all(Arc::clone(&operation), (id, asked.prefix)))

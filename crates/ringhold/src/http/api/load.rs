@@ -79,7 +79,11 @@ impl State {
             return self.hot_keys(parts).await;
         }
         let Some(count) = count_of(parts, "slots", (SLOTS_TOLD, usize::from(SLOTS))) else {
-            return self.problem(400, "bad-parameter", "the only supported parameter is slots, from 0 to 16384");
+            return self.problem(
+                400,
+                "bad-parameter",
+                "the only supported parameter is slots, from 0 to 16384",
+            );
         };
         let words: [&[u8]; 3] = [b"CLUSTER", b"SLOT-LOAD", &count.to_string().into_bytes()];
         let told = self.ask_all(&words).await.unwrap_or_default();
@@ -96,7 +100,11 @@ impl State {
     /// Returns the hottest keys of the whole cluster.
     async fn hot_keys(&self, parts: &Parts) -> Reply {
         let Some(count) = count_of(parts, "limit", (KEYS_TOLD, KEYS_TOLD_MAX)) else {
-            return self.problem(400, "bad-parameter", "the only supported parameter is limit, from 0 to 256");
+            return self.problem(
+                400,
+                "bad-parameter",
+                "the only supported parameter is limit, from 0 to 256",
+            );
         };
         // Reads of a hot key may be spread over several nodes, so it may rank high only in the sum.
         // Fetch the full list from every node.

@@ -257,7 +257,11 @@ impl State {
         let (node, warnings) = (change.node.clone(), change.warnings(&view.map));
         let subject = Subject::Slots { kind: change.kind, node, lost: change.lost, warnings };
         let Some(operation) = self.operations.begin(subject, self.now()) else {
-            return self.problem(503, "too-many-operations", "too many running operations: wait for one to finish");
+            return self.problem(
+                503,
+                "too-many-operations",
+                "too many running operations: wait for one to finish",
+            );
         };
         let task =
             tokio::spawn(Arc::clone(self).carry_through(change, back, Arc::clone(&operation)));
@@ -399,8 +403,9 @@ impl State {
         example: &str,
     ) -> Result<T, Box<Reply>> {
         let body = self.json_body(parts, body, BODY_LEN_MAX).await.map_err(Box::new)?;
-        serde_json::from_slice(&body.bytes)
-            .map_err(|_| Box::new(self.problem(400, "bad-body", &format!("expected a body like {example}"))))
+        serde_json::from_slice(&body.bytes).map_err(|_| {
+            Box::new(self.problem(400, "bad-body", &format!("expected a body like {example}")))
+        })
     }
 
     fn no_such_node(&self) -> Reply {
@@ -410,7 +415,8 @@ impl State {
     }
 
     fn last_node(&self) -> Reply {
-        let detail = "this is the last data node, so all keys would be lost: add another node first";
+        let detail =
+            "this is the last data node, so all keys would be lost: add another node first";
         self.problem(409, "last-node", detail)
     }
 

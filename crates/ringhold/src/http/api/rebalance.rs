@@ -21,7 +21,13 @@ impl State {
         let is_dry = match long_uri::query(parts) {
             "" | "dry_run=false" => false,
             "dry_run=true" => true,
-            _ => return self.problem(400, "bad-parameter", "the only supported parameter is dry_run=true"),
+            _ => {
+                return self.problem(
+                    400,
+                    "bad-parameter",
+                    "the only supported parameter is dry_run=true",
+                );
+            }
         };
         let Some(view) = self.shared.board.view() else { return self.no_member() };
         if is_dry {

@@ -150,7 +150,11 @@ mod tests {
             // The budget is exhausted, but one body gets the exemption.
             assert_eq!(one.grow(1024 * UNIT, SOON).await, Ok(()));
             assert_eq!(other.grow(600 * UNIT, SOON).await, Err(GatherError::Crowded));
-            assert_eq!(third.grow(BEGINNING_LEN, SOON).await, Ok(()), "a short body fits the prefix pool");
+            assert_eq!(
+                third.grow(BEGINNING_LEN, SOON).await,
+                Ok(()),
+                "a short body fits the prefix pool"
+            );
             drop(one);
             assert_eq!(other.grow(600 * UNIT, SOON).await, Ok(()));
             drop((other, third));

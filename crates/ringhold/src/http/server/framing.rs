@@ -251,7 +251,9 @@ mod tests {
             for piece in all.as_bytes().chunks(cut) {
                 waiting.extend_from_slice(piece);
                 while !waiting.is_empty() {
-                    if !heads.is_in_message() && !heads.judge(&waiting).expect("the heads are valid") {
+                    if !heads.is_in_message()
+                        && !heads.judge(&waiting).expect("the heads are valid")
+                    {
                         break;
                     }
                     let len = heads.pass(&waiting);

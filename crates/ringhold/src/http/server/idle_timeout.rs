@@ -376,7 +376,11 @@ mod tests {
         one.ended(false, 500_000);
         assert_eq!(one.left(558_000, STALL, minute), two_secs);
         one.sent(true, 558_000);
-        assert_eq!(one.left(560_000, STALL, minute), LOOK_PERIOD, "the response is still being sent");
+        assert_eq!(
+            one.left(560_000, STALL, minute),
+            LOOK_PERIOD,
+            "the response is still being sent"
+        );
         let two = Activity::new(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n");
         two.received(59_000);
         two.sent(false, 59_000);
@@ -393,7 +397,11 @@ mod tests {
         let one = Activity::new(b"GET /");
         one.begun(0);
         one.offered(100_000);
-        assert_eq!(one.left(158_000, STALL, never), two_secs, "the timeout starts when the response is ready");
+        assert_eq!(
+            one.left(158_000, STALL, never),
+            two_secs,
+            "the timeout starts when the response is ready"
+        );
         assert_eq!(one.left(128_000, STALL, half), two_secs);
         assert_eq!(one.left(130_000, STALL, half), Duration::ZERO);
         for secs in (120..4_000).step_by(20) {

@@ -146,9 +146,11 @@ impl State {
                 self.problem(status, code, detail)
             }
             GatherError::TooLong => self.problem(413, code, detail),
-            GatherError::TooSlow => {
-                self.problem(408, "body-too-slow", "timed out reading the body: send it without pauses")
-            }
+            GatherError::TooSlow => self.problem(
+                408,
+                "body-too-slow",
+                "timed out reading the body: send it without pauses",
+            ),
             GatherError::Broken => self.problem(
                 400,
                 "body-broken-off",

@@ -25,7 +25,8 @@ struct Parties {
 
 fn lent() -> Parties {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a loopback port is free");
-    let peer = std::net::TcpStream::connect(listener.local_addr().expect("the listener has an address"));
+    let peer =
+        std::net::TcpStream::connect(listener.local_addr().expect("the listener has an address"));
     let peer = peer.expect("the listener accepts connections");
     peer.set_read_timeout(Some(PATIENCE)).expect("the timeout can be set");
     let (stream, _) = listener.accept().expect("a connection is pending");
@@ -33,11 +34,14 @@ fn lent() -> Parties {
     let [poll, worker] = [(); 2].map(|()| Poll::new().expect("an event queue can be created"));
     let bell = Arc::new(Waker::new(poll.registry(), BELL).expect("a waker can be created"));
     let registry = poll.registry().try_clone().expect("the registry can be cloned");
-    let mut connections = Connections::new(listener, registry, Secret::default()).expect("the listener can be registered");
+    let mut connections = Connections::new(listener, registry, Secret::default())
+        .expect("the listener can be registered");
     connections.welcome(Instant(0), TcpStream::from_std(stream));
-    connections.all.get_mut(&ACCEPTED_FROM).expect("the connection was accepted").stage = Stage::Open;
-    let mut inlet =
-        connections.lend_requests(ACCEPTED_FROM, FROM, Arc::clone(&bell)).expect("the connection is open");
+    connections.all.get_mut(&ACCEPTED_FROM).expect("the connection was accepted").stage =
+        Stage::Open;
+    let mut inlet = connections
+        .lend_requests(ACCEPTED_FROM, FROM, Arc::clone(&bell))
+        .expect("the connection is open");
     inlet.register(worker.registry(), Token(0)).expect("the connection is open");
     Parties { poll: (poll, bell), connections, worker, inlet, peer }
 }

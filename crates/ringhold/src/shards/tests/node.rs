@@ -138,7 +138,10 @@ fn what_holds_several_shards_is_seen_at_once_and_never_taken_back() {
                 assert_eq!(one, other, "a multi-key write is atomic");
                 assert!(one >= last, "reads never go back in time");
                 let (one, other) = reader.numbers(&format!("GET {a}\nGET {b}"));
-                assert!(last <= one && one <= other, "reads within one batch never go back in time");
+                assert!(
+                    last <= one && one <= other,
+                    "reads within one batch never go back in time"
+                );
                 last = other;
             }
         });

@@ -154,7 +154,8 @@ impl Near {
             }
             Input::Received { conn, bytes } => {
                 let Some(node) = self.node(*conn) else { return false };
-                let news = Invalidations::from_bytes(bytes).expect("nodes send valid invalidations");
+                let news =
+                    Invalidations::from_bytes(bytes).expect("nodes send valid invalidations");
                 let asked = node.sent.take().expect("invalidations arrive only in reply to a poll");
                 if news.is_gap && node.since.is_some() {
                     out.cover("near.gap");

@@ -154,7 +154,9 @@ fn plain(operation: &Operation, word: Word) -> Answer {
         (Operation::Get(_), Word::Bulk(Some(text))) => done(number_of(&text), 0, true),
         (Operation::GetMany(keys), Word::Array(Some(words))) if words.len() == keys.len() => {
             let value = |word: Word| {
-                let Word::Bulk(text) = word else { panic!("unexpected element in an MGET reply: {word:?}") };
+                let Word::Bulk(text) = word else {
+                    panic!("unexpected element in an MGET reply: {word:?}")
+                };
                 text.map_or(Value::ABSENT, |text| Value(number_of(&text)))
             };
             Answer::Values(words.into_iter().map(value).collect())

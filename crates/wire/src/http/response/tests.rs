@@ -45,7 +45,11 @@ fn read_in_pieces(bytes: &[u8], cuts: &[usize], asked: Asked) -> Meaning {
             }
             match decoder.decode(input, asked) {
                 Ok(Some(head)) => {
-                    assert_eq!(head.bytes, &input[..head.bytes.len()], "the head is a prefix of the input");
+                    assert_eq!(
+                        head.bytes,
+                        &input[..head.bytes.len()],
+                        "the head is a prefix of the input"
+                    );
                     at += head.bytes.len();
                     read.push((head.status, head.framing, head.is_keep_alive, String::new()));
                     body = Some(Body::new(head.framing));

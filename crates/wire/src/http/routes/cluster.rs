@@ -20,8 +20,16 @@ pub(super) const ROUTES: [Route; 19] = [
                 "true returns the distinct owner lists and each slot's index into them (16 bits, \
                  big-endian, base64)",
             ),
-            query("after", Kind::Integer, "with wait: the index of the map that the client already has"),
-            query("wait", Kind::Duration, "how long to wait for a map newer than after (maximum 60s)"),
+            query(
+                "after",
+                Kind::Integer,
+                "with wait: the index of the map that the client already has",
+            ),
+            query(
+                "wait",
+                Kind::Duration,
+                "how long to wait for a map newer than after (maximum 60s)",
+            ),
             field("If-None-Match", "respond with 304 if the map still has this index"),
         ],
         ..read(
@@ -56,7 +64,11 @@ pub(super) const ROUTES: [Route; 19] = [
             "the cluster id; if it is omitted, the response explains the risks",
         )],
         takes: Body::None,
-        answers: &[(200, "the node is the sole voter; other nodes become voters as they join", Body::Json("Cluster"))],
+        answers: &[(
+            200,
+            "the node is the sole voter; other nodes become voters as they join",
+            Body::Json("Cluster"),
+        )],
         problems: &[409, 503],
     },
     Route {
@@ -188,7 +200,11 @@ pub(super) const ROUTES: [Route; 19] = [
             "/v1/cluster/load",
             "readLoad",
             "Reads the request load of each node and slot.",
-            &[(200, "rates over the last ten seconds and the last five minutes", Body::Json("Load"))],
+            &[(
+                200,
+                "rates over the last ten seconds and the last five minutes",
+                Body::Json("Load"),
+            )],
         )
     },
     Route {

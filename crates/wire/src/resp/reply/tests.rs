@@ -27,7 +27,11 @@ fn decode_in_pieces(bytes: &[u8], cuts: &[usize]) -> Meaning {
             let input = &bytes[at..cut];
             match decoder.decode(input) {
                 Ok(Some(reply)) => {
-                    assert_eq!(reply.bytes, &input[..reply.bytes.len()], "the reply is a prefix of the input");
+                    assert_eq!(
+                        reply.bytes,
+                        &input[..reply.bytes.len()],
+                        "the reply is a prefix of the input"
+                    );
                     let items: Vec<_> = reply.items().collect();
                     assert!(
                         items.contains(&reply.head) || format!("{:?}", reply.head).contains("NaN")

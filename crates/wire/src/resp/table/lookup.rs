@@ -52,7 +52,11 @@ const fn row_of(packed: u128) -> usize {
 /// Looks up a command by name, ignoring case.
 #[inline]
 #[must_use]
-#[expect(clippy::indexing_slicing, clippy::arithmetic_side_effects, reason = "the index is less than the table size")]
+#[expect(
+    clippy::indexing_slicing,
+    clippy::arithmetic_side_effects,
+    reason = "the index is less than the table size"
+)]
 pub fn find(name: &[u8]) -> Option<CommandId> {
     if name.is_empty() || name.len() > NAME_LEN_MAX {
         return None;

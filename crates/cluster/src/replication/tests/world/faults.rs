@@ -69,7 +69,8 @@ impl World {
         if self.profile == Profile::Lag && self.prng.chance(1, 2) {
             // The node loses its peer connections first, and reports those peers as failed in its
             // last tick.
-            let heartbeats = &mut self.nodes.get_mut(&member).expect("the member is running").heartbeats;
+            let heartbeats =
+                &mut self.nodes.get_mut(&member).expect("the member is running").heartbeats;
             self.map.members().for_each(|other| heartbeats.refused(other));
             self.on_tick(member);
         }
@@ -143,7 +144,9 @@ impl World {
                 self.reset(a, b);
                 self.reset(b, a);
             }
-            Fault::Refusal => self.nodes.get_mut(&b).expect("the member is running").heartbeats.refused(a),
+            Fault::Refusal => {
+                self.nodes.get_mut(&b).expect("the member is running").heartbeats.refused(a)
+            }
             Fault::Cut | Fault::Reset | Fault::End => self.end_faults(),
         }
     }

@@ -115,7 +115,10 @@ impl World {
     /// Returns the newest map on any live node.
     fn map(&self) -> &Map {
         let alive = self.hosts.iter().filter(|host| host.is_alive);
-        alive.map(|host| &**host.core.map()).max_by_key(|map| map.idx).expect("at least one host is alive")
+        alive
+            .map(|host| &**host.core.map())
+            .max_by_key(|map| map.idx)
+            .expect("at least one host is alive")
     }
 
     fn is_whole(&self) -> bool {
@@ -429,12 +432,16 @@ fn many_are_silent_together(seed: u64) {
     let nodes = 5;
     let mut world = World::new(seed, nodes);
     // Partition all non-voters and, for half of the seeds, one voter.
-    let voters = world.hosts[0].core.log().expect("the first node has a log").membership().voters.clone();
+    let voters =
+        world.hosts[0].core.log().expect("the first node has a log").membership().voters.clone();
     let votes = |host: &usize| voters.contains(&world.hosts[*host].raft_id);
     let mut silent: Vec<usize> = (0..nodes).filter(|host| !votes(host)).collect();
     silent.extend((0..nodes).find(votes).filter(|_| seed.is_multiple_of(2)));
     let mut rest: Vec<usize> = (0..nodes).filter(|host| !silent.contains(host)).collect();
-    assert!(silent.len() > (nodes / 3).max(1), "the partition exceeds the limit for automatic removal");
+    assert!(
+        silent.len() > (nodes / 3).max(1),
+        "the partition exceeds the limit for automatic removal"
+    );
     for &host in &silent {
         world.keep_with(host, &silent);
     }

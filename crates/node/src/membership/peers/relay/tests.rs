@@ -208,7 +208,11 @@ fn two_members_whose_link_is_cut_talk_through_the_third() {
     net.cut = Some([0, 1]);
     net.pass(SILENT + SETTLED + 3 * HEARTBEAT_PERIOD);
     assert!(net.is_around(0, 1) && net.is_around(1, 0) && !net.is_around(0, 2));
-    assert_eq!((net.lost[0], net.lost[1], net.lost[2]), (1, 1, 0), "frames on the cut link are in doubt");
+    assert_eq!(
+        (net.lost[0], net.lost[1], net.lost[2]),
+        (1, 1, 0),
+        "frames on the cut link are in doubt"
+    );
     for number in 0..3 {
         net.ask(0, 1, number);
         net.ask(1, 0, number);

@@ -86,5 +86,9 @@ fn who_cannot_found_a_cluster_is_not_waited_for() {
     let joining = Presence::Starting { rank: u128::MAX, is_candidate: false };
     assert_eq!(next(7, false, &[joining, Presence::Absent]), Next::Stand);
     assert_eq!(next(7, true, &[joining, Presence::Absent]), Next::Found);
-    assert_eq!(next(7, true, &[Presence::Silent]), Next::Stand, "an unresponsive node may be bootstrapping");
+    assert_eq!(
+        next(7, true, &[Presence::Silent]),
+        Next::Stand,
+        "an unresponsive node may be bootstrapping"
+    );
 }

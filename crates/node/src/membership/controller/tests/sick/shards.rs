@@ -184,7 +184,8 @@ impl Sharded {
         }
         for event in events {
             if let Event::Release { ticket, release: Release::Done } = event {
-                let slot = usize::try_from(ticket.0 % u64::from(SLOTS)).expect("the value is small");
+                let slot =
+                    usize::try_from(ticket.0 % u64::from(SLOTS)).expect("the value is small");
                 self.acknowledged.0[slot] =
                     self.acknowledged.0[slot].max(ticket.0 / u64::from(SLOTS));
             }
