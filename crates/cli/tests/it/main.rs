@@ -11,6 +11,7 @@ mod failover;
 mod keys;
 mod loss;
 mod memory;
+mod released;
 mod resp;
 
 use std::io::{BufRead, BufReader, Read, Write};
