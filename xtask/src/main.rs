@@ -38,7 +38,7 @@ fn bench(args: &[&str]) -> anyhow::Result<ExitCode> {
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// Writes what is made from the code, or with `is_check` only compares it.
+/// Writes the generated files, or with `is_check` only checks that they are current.
 fn generate(is_check: bool) -> anyhow::Result<ExitCode> {
     let (root, mut code) = (tidy::root(), ExitCode::SUCCESS);
     for (file, text) in
@@ -53,11 +53,12 @@ fn generate(is_check: bool) -> anyhow::Result<ExitCode> {
             std::fs::write(&path, text).with_context(|| path.display().to_string())?;
             continue;
         }
-        let differs = text.lines().zip(present.lines()).find(|(made, present)| made != present);
-        let (made, present) = differs.unwrap_or(("its end", "another one"));
+        let differs =
+            text.lines().zip(present.lines()).find(|(generated, present)| generated != present);
+        let (generated, present) = differs.unwrap_or(("(more lines)", "(end of file)"));
         writeln!(
             std::io::stderr(),
-            "{file}: run `cargo xtask gen`. The first difference:\n- {present}\n+ {made}"
+            "{file}: run `cargo xtask gen`. The first difference:\n- {present}\n+ {generated}"
         )?;
         code = ExitCode::FAILURE;
     }

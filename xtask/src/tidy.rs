@@ -1,10 +1,14 @@
-//! Rules of layout and style that the compiler does not know.
+//! Checks the rules of layout and style that the compiler and clippy do not cover.
 //!
-//! Checked: arrows between crates against the table in ARCHITECTURE.md; `#![no_std]` of pure crates; `//!`
-//! first in each Rust file; file lengths; words that are not said in identifiers; marks of unfinished
-//! work; sleeps and fixed ports in tests; one title and live links in each document; absolute paths.
-//! Left out: outside crates of pure crates (deny.toml has the bans on I/O).
+//! - Crates depend on each other only as the table in ARCHITECTURE.md allows. deny.toml restricts
+//!   third-party I/O crates.
+//! - Pure crates are `#![no_std]`, and the top-level modules of `cluster` have no cycle.
+//! - Rust files start with `//!`, stay within the length limit, wrap their comments, cite only
+//!   documents that exist, and have no banned identifier, `FIXME` or machine-specific path.
+//! - Tests neither sleep nor bind a fixed port.
+//! - Each document has one title and no dead link.
 
+mod cycles;
 #[cfg(test)]
 mod tests;
 
@@ -14,48 +18,62 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 
-/// Lines of a file that warn, and that fail.
+use cycles::ModuleGraph;
+
+/// A source file with more lines gets a warning.
 const LINES_WARN: usize = 500;
+/// A file with more lines fails.
 const LINES_MAX: usize = 800;
-/// Files allowed to be longer: path, lines (may only shrink), reason.
-const LONG_FILES: &[(&str, usize, &str)] = &[];
+/// Maximum width of a comment line in characters. Tables and URLs cannot wrap and are exempt.
+const COMMENT_WIDTH_MAX: usize = 100;
+/// The sources of the crate whose top-level modules must have no cycle.
+const ACYCLIC: &str = "crates/cluster/src/";
 /// Crates without `std`.
 const NO_STD: &[&str] = &["types", "ring", "store", "wire"];
-/// Not said in identifiers: docs/glossary.md has the words.
+/// Words that identifiers must not contain. docs/glossary.md has the terms to use.
 const FORBIDDEN: &[&str] = &["partition", "master", "slave", "resharding", "purge"];
-/// Identifiers that are allowed all the same: the standard library's own.
+/// Identifiers of the standard library that contain a forbidden word.
 const ALLOWED: &[&str] = &["partition_point", "is_partitioned"];
-/// Folders that are not looked into.
+/// Folders that are not checked.
 const SKIPPED: &[&str] = &["target", ".git", "node_modules"];
 
-/// What was found.
+/// The result of a run.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
-    /// Worth a look.
+pub(crate) struct Findings {
     pub(crate) warnings: Vec<String>,
-    /// Rules broken.
     pub(crate) failures: Vec<String>,
 }
 
-/// The workspace's root.
+/// Returns the workspace root.
 pub(crate) fn root() -> PathBuf {
     let xtask = Path::new(env!("CARGO_MANIFEST_DIR"));
     xtask.parent().unwrap_or(xtask).to_path_buf()
 }
 
 /// Checks everything below `root`.
-pub(crate) fn run(root: &Path) -> anyhow::Result<Found> {
-    let mut found = Found::default();
+pub(crate) fn run(root: &Path) -> anyhow::Result<Findings> {
+    let mut found = Findings::default();
     let mut files = Vec::new();
+    let mut modules = ModuleGraph::default();
     walk(root, &mut files)?;
     for path in &files {
         let name = path.strip_prefix(root)?.to_string_lossy().into_owned();
         let extension = path.extension().and_then(|extension| extension.to_str());
         match extension {
-            Some("rs") => rust_file(&name, &read_to_string(path)?, &mut found),
+            Some("rs") => {
+                let text = read_to_string(path)?;
+                rust_file(&name, &text, &mut found);
+                cited_documents(root, &name, &text, &mut found);
+                if let Some(path) = name.strip_prefix(ACYCLIC) {
+                    modules.add_file(path, &text);
+                }
+            }
             Some("md") => document(path, &name, &read_to_string(path)?, &mut found),
             _ => {}
         }
+    }
+    if let Some(cycle) = modules.cycle() {
+        found.failures.push(format!("{ACYCLIC}: module cycle: {}", cycle.join(" -> ")));
     }
     for short in NO_STD {
         let lib = root.join("crates").join(short).join("src/lib.rs");
@@ -63,7 +81,7 @@ pub(crate) fn run(root: &Path) -> anyhow::Result<Found> {
             found.failures.push(format!("crates/{short}/src/lib.rs: is not #![no_std]"));
         }
     }
-    arrows(root, &mut found)?;
+    crate_dependencies(root, &mut found)?;
     Ok(found)
 }
 
@@ -81,21 +99,22 @@ fn walk(folder: &Path, files: &mut Vec<PathBuf>) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The rules of one Rust file.
-fn rust_file(name: &str, text: &str, found: &mut Found) {
+/// Checks one Rust file.
+fn rust_file(name: &str, text: &str, found: &mut Findings) {
     if !text.starts_with("//!") {
-        found.failures.push(format!("{name}:1: a file opens with `//!`"));
+        found.failures.push(format!("{name}:1: a file must start with `//!`"));
     }
     let is_test = name.contains("/tests/") || name.ends_with("tests.rs");
     let lines = text.lines().count();
-    let max = LONG_FILES.iter().find(|(path, ..)| *path == name).map_or(LINES_MAX, |long| long.1);
-    if lines > max {
-        found.failures.push(format!("{name}: {lines} lines, at most {max}"));
+    if lines > LINES_MAX {
+        found
+            .failures
+            .push(format!("{name}: {lines} lines, the limit is {LINES_MAX}: split the file"));
     } else if lines > LINES_WARN && !is_test {
         found.warnings.push(format!("warning: {name}: {lines} lines, better under {LINES_WARN}"));
     }
     if name.starts_with("xtask/src/tidy") {
-        return; // names what it forbids
+        return; // These files contain the patterns that they forbid.
     }
     for (idx, line) in text.lines().enumerate() {
         let mut fail = |what: &str| found.failures.push(format!("{name}:{}: {what}", idx + 1));
@@ -107,22 +126,39 @@ fn rust_file(name: &str, text: &str, found: &mut Found) {
                 fail(&format!("`{word}`: see docs/glossary.md for the word"));
             }
         }
+        let is_wrappable =
+            line.trim_start().starts_with("//") && !line.contains("://") && !line.ends_with('|');
+        if is_wrappable && line.chars().count() > COMMENT_WIDTH_MAX {
+            fail("wrap comments at 100 columns");
+        }
         if line.contains("FIXME") {
-            fail("unfinished");
+            fail("FIXME: finish the work or remove the mark");
         }
         if line.contains("\"/home/") || line.contains("\"/root/") {
-            fail("an absolute path of one machine");
+            fail("machine-specific absolute path");
         }
         if is_test && code.contains("sleep(") {
-            fail("a test awaits an event, it does not sleep");
+            fail("a test must wait for an event instead of sleeping");
         }
         if is_test && has_fixed_port(line) {
-            fail("a test binds port 0");
+            fail("a test must bind port 0");
         }
     }
 }
 
-/// A line without its comment and the contents of its string literals.
+/// Checks that every `docs/...md` that a Rust file cites exists.
+fn cited_documents(root: &Path, name: &str, text: &str, found: &mut Findings) {
+    let words = text.split(|it: char| !it.is_alphanumeric() && !"/-_.".contains(it));
+    for word in words.map(|word| word.trim_end_matches('.')) {
+        let is_document =
+            word.starts_with("docs/") && word.ends_with(".md") && !word.contains("..");
+        if is_document && !root.join(word).exists() {
+            found.failures.push(format!("{name}: cites {word}, which does not exist"));
+        }
+    }
+}
+
+/// Returns a line without its comment and without the contents of its string literals.
 fn code_of(line: &str) -> String {
     let (mut code, mut is_text, mut previous) = (String::new(), false, ' ');
     for char in line.chars() {
@@ -139,15 +175,15 @@ fn code_of(line: &str) -> String {
     code
 }
 
-/// Whether a line binds an address with a port that is not 0.
+/// Returns whether a line binds a port other than 0.
 fn has_fixed_port(line: &str) -> bool {
     let Some((_, rest)) = line.split_once("bind(") else { return false };
     let Some((_, port)) = rest.split_once("127.0.0.1:") else { return false };
     port.starts_with(|char: char| ('1'..='9').contains(&char))
 }
 
-/// The rules of one document.
-fn document(path: &Path, name: &str, text: &str, found: &mut Found) {
+/// Checks the title and the links of one Markdown file.
+fn document(path: &Path, name: &str, text: &str, found: &mut Findings) {
     let mut is_code = false;
     let mut titles = 0;
     for (idx, line) in text.lines().enumerate() {
@@ -168,13 +204,13 @@ fn document(path: &Path, name: &str, text: &str, found: &mut Found) {
         }
     }
     if titles != 1 {
-        found.failures.push(format!("{name}: {titles} titles (`# …`), not one"));
+        found.failures.push(format!("{name}: {titles} titles (`# ...`), expected one"));
     }
 }
 
-/// Arrows of the manifests against those of the table.
-fn arrows(root: &Path, found: &mut Found) -> anyhow::Result<()> {
-    let table = arrow_table(&read_to_string(root.join("ARCHITECTURE.md"))?);
+/// Checks the dependencies between our crates against the table in ARCHITECTURE.md.
+fn crate_dependencies(root: &Path, found: &mut Findings) -> anyhow::Result<()> {
+    let table = dependency_table(&read_to_string(root.join("ARCHITECTURE.md"))?);
     let cargo = std::process::Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
         .current_dir(root)
@@ -191,7 +227,9 @@ fn arrows(root: &Path, found: &mut Found) -> anyhow::Result<()> {
             let to = short(dependency["name"].as_str().unwrap_or_default());
             let is_ours = dependency["path"].is_string();
             if is_ours && !allowed.iter().any(|one| one == to) {
-                found.failures.push(format!("{from} uses {to}: no such arrow in ARCHITECTURE.md"));
+                found.failures.push(format!(
+                    "{from} uses {to}: the table in ARCHITECTURE.md does not allow that"
+                ));
             }
         }
     }
@@ -202,8 +240,8 @@ fn short(package: &str) -> &str {
     package.strip_prefix("ringhold-").unwrap_or(package)
 }
 
-/// Rows ``| `crate` | … | `a` `b` |`` of the table: crate → crates it may use.
-fn arrow_table(text: &str) -> BTreeMap<String, Vec<String>> {
+/// Parses the rows ``| `crate` | ... | `a` `b` |`` into the crates that each crate may use.
+fn dependency_table(text: &str) -> BTreeMap<String, Vec<String>> {
     let mut table = BTreeMap::new();
     for line in text.lines().filter(|line| line.starts_with("| `")) {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();

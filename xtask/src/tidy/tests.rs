@@ -1,6 +1,6 @@
-//! Tidy on this workspace, and on small texts that break its rules.
+//! Runs tidy on this workspace and on small files that break its rules.
 
-use super::{Found, arrow_table, root, run, rust_file};
+use super::{Findings, dependency_table, root, run, rust_file};
 
 #[test]
 fn the_workspace_is_tidy() {
@@ -16,19 +16,21 @@ fn broken_rules_are_found() {
         ("//! x\nlet slave = 1; // master\n", 1),
         ("//! x\nlet a = \"slave\";\n", 0),
         ("//! x\n// FIXME\n", 1),
+        (&*format!("//! {}\n", "x".repeat(96)), 0),
+        (&*format!("//! {}\n", "x".repeat(97)), 1),
         ("//! x\nsleep(1);\n", 1),
         ("//! x\nbind(\"127.0.0.1:80\");\n", 1),
         ("//! x\nbind(\"127.0.0.1:0\");\n", 0),
     ] {
-        let mut found = Found::default();
+        let mut found = Findings::default();
         rust_file("crates/a/tests/it/main.rs", text, &mut found);
         assert_eq!(found.failures.len(), count, "{text}: {:?}", found.failures);
     }
 }
 
 #[test]
-fn the_table_is_read() {
-    let table = arrow_table("| `a` | job | `b` `c` |\n| `b` | job | |\n");
+fn dependency_table_is_parsed() {
+    let table = dependency_table("| `a` | job | `b` `c` |\n| `b` | job | |\n");
     assert_eq!(table["a"], ["b", "c"]);
     assert!(table["b"].is_empty());
 }
